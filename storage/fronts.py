@@ -43,9 +43,10 @@ class Fronts:
     def note(self, low: bytes, first: bytes, snapshot: int, deleted: int) -> None:
         """A scan from `low` on has found nothing before `first` but so many deleted keys. What is not known to be the newest state is of no use.
 
-        Where there is a note already, each scan moves it on: those deleted keys that have been put aside meanwhile are not counted."""
+        Where there is a note already, each scan moves it on: those deleted keys that have been put aside meanwhile are not counted.
+        A scan that has met no key at all gives b"" as `first`, and the note stays: the next scan must never begin before `low`."""
         starts = self.starts
-        if snapshot < self.newest or (deleted < DELETED_MIN and low not in starts):
+        if first < low or snapshot < self.newest or (deleted < DELETED_MIN and low not in starts):
             return
         starts.pop(low, None)
         if len(starts) >= STARTS_MAX:

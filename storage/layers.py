@@ -280,6 +280,7 @@ class Layers:
         batch.delete_range(layer.prefix, keys.successor(layer.prefix))
         self._write(batch)
         self._moving = None
+        layer.is_moved = True
         self.store.layers = self.store.layers[:-1]
         if not self.store.layers:
             self.store.written_beside.clear()

@@ -344,15 +344,19 @@ class Layer:
     Args:
         database: RocksDB, with all of them; none is added, and none removed as long as anybody reads here.
         commit_ts: the event's; older snapshots see nothing of the layer.
+
+    Attributes:
+        is_moved: all its rows are in their place. From then on their versions may be put aside and removed, while scans from before still read here.
     """
 
-    __slots__ = ("_database", "_iterator", "commit_ts", "prefix")
+    __slots__ = ("_database", "_iterator", "commit_ts", "is_moved", "prefix")
 
     def __init__(self, database: Any, prefix: bytes, commit_ts: int) -> None:
         self._database = database
         self._iterator = database.iter()
         self.prefix = prefix
         self.commit_ts = commit_ts
+        self.is_moved = False
 
     def find(self, key: bytes) -> bytes | None:
         """The post-image of a key, b"" where it was deleted; None: the event has not written it."""
@@ -739,6 +743,8 @@ class LayeredScan:
                     version = _newest(versions, self._database, key, self._snapshot)
                     if version is not None and version[0] > self._layer.commit_ts:
                         value = version[1]
+                    elif version is None and self._layer.is_moved:
+                        value = b""  # the row was deleted since, and its tombstone has been put aside
                 if value:
                     found.append((key, value))
                     limit -= len(value) // ROOM_BYTES

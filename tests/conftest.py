@@ -8,7 +8,7 @@ memory that can be on disk (tests/small_memory.py): the same holds.
 from __future__ import annotations
 
 import gc
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -25,6 +25,17 @@ def pytest_collection_finish() -> None:
     """What has been imported and collected stays: no garbage collection looks through it again, which took a second each time."""
     gc.collect()
     gc.freeze()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """A test that fails shows the end of its nodes' logs: an internal error has its traceback there, and the files are gone after the run."""
+    report = yield
+    if report.failed:
+        for name, value in getattr(item, "funcargs", {}).items():
+            if isinstance(value, Server) and value.log.exists():
+                report.sections.append((f"log of {name}", value.log.read_text(errors="replace")[-4000:]))
+    return report
 
 
 @pytest.fixture(scope="session")
