@@ -158,9 +158,11 @@ class KeyPart(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Index(Record, frozen=True, kw_only=True, tag="index"):
-    """An index of a table; the primary key's index is the table itself (`primary`, index id 0).
+    """An index of a table.
 
     Attributes:
+        holds_rows: it is the primary key, and the table's rows are stored under it (index id 0).
+        primary_beside: it is the primary key, and has entries beside the rows, which were there before it. Earlier releases take it for a unique index.
         table: OID of the table; `schema` as the table's.
         index_id: second part of a view key (u16), unique within the table's storage; 0 is the table's own rows.
         key: parts in order; `include`: attribute numbers stored beside.
@@ -178,13 +180,19 @@ class Index(Record, frozen=True, kw_only=True, tag="index"):
     include: tuple[int, ...] = ()
     unique: bool = False
     nulls_not_distinct: bool = False
-    primary: bool = False
+    holds_rows: bool = msgspec.field(default=False, name="primary")
+    primary_beside: bool = False
     predicate: str | None = None
     valid: bool = True
     constraint: int = 0  # OID of the constraint that owns the index
     options: dict[str, str] = {}
     immediate: bool = True
     method: IndexMethod = "btree"
+
+    @property
+    def primary(self) -> bool:
+        """Whether it is the primary key's."""
+        return self.holds_rows or self.primary_beside
 
     @property
     def is_kept(self) -> bool:
@@ -249,7 +257,7 @@ class Table(Record, frozen=True, kw_only=True, tag="table"):
             a new one, so that old snapshots keep reading the old rows.
         generation: differs where the rows in a new storage are others than before: after TRUNCATE, or where a transaction has changed rows and
             rewritten the table. Where only `storage` differs, they are the same rows in another form.
-        row_key: attribute numbers of the primary key in key order; empty: rows are keyed by a hidden 64-bit row id that
+        row_key: attribute numbers of the primary key in key order, if rows are stored under it; empty: rows are keyed by a hidden 64-bit row id that
             is unique and time-ordered (taken from the transaction id and a counter).
         type: OID of the row type; array_type: of its array.
         indexes: OIDs of all indexes, the primary key's included; constraints ordered by name.
@@ -282,6 +290,17 @@ class Table(Record, frozen=True, kw_only=True, tag="table"):
     generation: int = 0
     unlogged: bool = False
     on_commit: Literal["", "delete rows", "drop"] = ""
+
+    @property
+    def primary_key(self) -> Constraint | None:
+        """The constraint, if there is one."""
+        return next((constraint for constraint in self.constraints if constraint.kind == "p"), None)
+
+    @property
+    def key_columns(self) -> tuple[int, ...]:
+        """Attribute numbers of the primary key in key order, wherever the rows are; empty where there is none."""
+        key = self.primary_key
+        return self.row_key if key is None else key.columns
 
 
 class View(Record, frozen=True, kw_only=True, tag="view"):

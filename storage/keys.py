@@ -356,10 +356,12 @@ _SIGNED = {21: 2, 23: 4, 1082: 4, 20: 8, 1083: 8, 1114: 8, 1184: 8}
 
 
 def row_key_values(key: bytes, type_oids: Sequence[int]) -> list[Any] | None:
-    """The values that the key of a row was made of; None where one is of a type whose bytes do not tell it (numeric, bpchar …)."""
+    """The values that the key of a row, or its entry in a primary key, was made of; None where one is of a type whose bytes do not tell it (numeric, bpchar …)."""
     values: list[Any] = []
     place = PREFIX_LENGTH
+    has_markers = _PREFIX.unpack_from(key)[1] != 0
     for type_oid in map(form_of, type_oids):
+        place += has_markers
         if type_oid in _SIGNED:
             size = _SIGNED[type_oid]
             values.append(int.from_bytes(key[place : place + size], "big") - (1 << 8 * size - 1))

@@ -10,7 +10,7 @@ Guarded by tests/storage/bench_storage.py.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from decimal import Decimal
 from functools import partial
 from struct import Struct
@@ -25,7 +25,6 @@ from storage.type_forms import PLAIN_MULTIRANGE, PLAIN_RANGE, RECORD, form_of
 NUMERIC_OID = 1700
 INTERVAL_OID = 1186
 TIMETZ_OID = 1266
-_TEXT_OID = 25  # whose values msgpack gives back as they were
 RECORDARRAY_OID = 2287
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -222,33 +221,52 @@ def row_encoder(columns: Sequence[Column]) -> Callable[[Sequence[Any]], bytes]:
     return encode
 
 
-def table_decoder(columns: Sequence[Column], wanted: Collection[int] | None = None) -> Callable[[bytes], list[Any]]:
-    """A function from the stored bytes of a table's row to its values by attribute number.
-
-    Args:
-        wanted: attribute numbers; what the row has of others may be as it is stored, or missing at the end. None: all.
-    """
-    read: Callable[[bytes], list[Any]] = _decode
-    if wanted and 2 * max(wanted) <= len(columns):
-        columns = columns[: max(wanted)]
-        read = _head_reader([column.missing for column in columns])
+def table_decoder(columns: Sequence[Column]) -> Callable[[bytes], list[Any]]:
+    """A function from the stored bytes of a table's row to its values by attribute number."""
     return row_decoder(
-        [column.type if wanted is None or column.number in wanted else _TEXT_OID for column in columns],
+        [column.type for column in columns],
         [column.missing for column in columns],
         [column.fields for column in columns],
-        read,
     )
 
 
-def _head_reader(missing: Sequence[bytes | None]) -> Callable[[bytes], list[Any]]:
-    """Reads so many values of a row and passes over the others, which takes a fraction of what it takes to read them."""
-    fill = [None if data is None else _decode(data) for data in missing]
+def heads_decoder(
+    columns: Sequence[Column], wanted: Collection[int]
+) -> Callable[[Sequence[bytes]], Iterable[Sequence[Any]]]:
+    """A function from many stored rows to their values up to the last wanted one. To pass over the others takes a fraction of what it takes to read them.
+
+    Args:
+        wanted: attribute numbers; what a row has of others before them is as it is stored.
+    """
+    columns = columns[: max(wanted, default=0)]
     fields = [
         (f"value{place}", Any, msgspec.field(default_factory=partial(_itself, value)))
-        for place, value in enumerate(fill)
+        for place, value in enumerate(values_added_later(columns))
     ]
-    decode = msgspec.msgpack.Decoder(msgspec.defstruct("Head", fields, array_like=True, gc=False)).decode
-    return lambda data: list(msgspec.structs.astuple(decode(data)))
+    head: Any = msgspec.defstruct("Head", fields, array_like=True, gc=False)
+    decode = msgspec.msgpack.Decoder(list[head]).decode
+    restorers = [
+        (column.number - 1, restore)
+        for column in columns
+        if column.number in wanted and (restore := restorer(column.type, column.fields)) is not None
+    ]
+
+    def decode_heads(stored: Sequence[bytes]) -> Iterable[Sequence[Any]]:
+        heads = map(msgspec.structs.astuple, decode(_as_one_array(stored)))
+        if not restorers:
+            return heads
+        rows = [*map(list, heads)]
+        for place, restore in restorers:
+            for row in rows:
+                row[place] = restore(row[place])
+        return rows
+
+    return decode_heads
+
+
+def _as_one_array(stored: Sequence[bytes]) -> bytes:
+    """To decode it is one call, instead of as many as there are rows."""
+    return b"".join((_ARRAY_OF_MANY(0xDD, len(stored)), *stored))
 
 
 def values_added_later(columns: Sequence[Column]) -> list[Any]:
@@ -260,7 +278,6 @@ def row_decoder(
     type_oids: Sequence[int],
     missing: Sequence[bytes | None],
     fields: Sequence[Sequence[Field]] | None = None,
-    read: Callable[[bytes], list[Any]] = _decode,
 ) -> Callable[[bytes], list[Any]]:
     """A function from stored bytes to the list of values, one for each attribute number.
 
@@ -268,7 +285,6 @@ def row_decoder(
         type_oids: the columns' types by attribute number - 1.
         missing: what a row written before the column existed reads as (`Column.missing`, one encoded value), or None.
         fields: of composite types, `Column.fields`.
-        read: gives what is stored, one value for each column at least where the row has so many.
     """
     restorers = [
         (index, function)
@@ -279,7 +295,7 @@ def row_decoder(
     fill = [None if data is None else _decode(data) for data in missing]
 
     def decode_restoring(data: bytes) -> list[Any]:
-        row: list[Any] = read(data)
+        row: list[Any] = _decode(data)
         if len(row) < width:
             row.extend(fill[len(row) :])
         for index, function in restorers:
@@ -287,7 +303,7 @@ def row_decoder(
         return row
 
     def decode_plain(data: bytes) -> list[Any]:
-        row: list[Any] = read(data)
+        row: list[Any] = _decode(data)
         if len(row) < width:
             row.extend(fill[len(row) :])
         return row
@@ -318,8 +334,7 @@ def columns_decoder(
     ]
 
     def decode(stored: Sequence[bytes]) -> list[Sequence[Any]]:
-        # One array of rows is one call instead of as many as there are rows.
-        rows: list[list[Any]] = _decode(b"".join((_ARRAY_OF_MANY(0xDD, len(stored)), *stored)))
+        rows: list[list[Any]] = _decode(_as_one_array(stored))
         if set(map(len, rows)) != {width}:
             for row in rows:
                 row.extend(fill[len(row) :])

@@ -2,7 +2,7 @@
 
 With `SLICE_MS_MAX=0` in the environment every node that does not say otherwise runs all statements that it can in copies of itself, and with
 `SLICE_MS_MAX=0.5` it leaves most of them in the middle: all answers must be the same (frontend/offload). With `SMALL_MEMORY=1` statements keep nothing in
-memory that can be on disk (tests/small_memory.py): the same holds.
+memory that can be on disk (tests/small_memory.py), and with `KEYS_BESIDE=1` no table has its rows under its primary key (tests/keys_beside.py): the same holds.
 """
 
 from __future__ import annotations

@@ -36,7 +36,7 @@ def index_differences(view: View) -> list[str]:
         for table in catalog.objects.values()
         if isinstance(table, Table)
         for index in catalog.indexes_of(table)
-        if not index.primary and index.is_kept and (problem := _difference(view, catalog, table, index))
+        if not index.holds_rows and index.is_kept and (problem := _difference(view, catalog, table, index))
     ]
 
 

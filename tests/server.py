@@ -21,6 +21,7 @@ from loadtest.target import foreign_environment, free_port
 from tests.stopwatch import stopwatch
 
 READY_SECONDS_MAX = 30.0
+_VARIANTS = ("SMALL_MEMORY", "KEYS_BESIDE")
 LIBRARIES = "aiohttp.web, sqlglot, uvloop, rocksdict, msgspec, cryptography.x509, prometheus_client, click, pysyncobj"
 LIBRARIES_SECONDS = 0.4
 """What loading them takes on the machine that limits of starting are written for."""
@@ -46,7 +47,7 @@ class Server:
         dsn: for psycopg; `port` for anything else.
         settings: of the node, by name; with `SLICE_MS_MAX` in the environment that one, too.
         environment: further variables for the process.
-        module: what is run; with `SMALL_MEMORY` in the environment `tests.small_memory`.
+        module: what is run; with `SMALL_MEMORY` or `KEYS_BESIDE` in the environment the test module of that name.
         descriptors_max: how many files it may open; 0: as many as this process.
         ready_seconds: how long the last start took until the node said that it is ready.
     """
@@ -58,7 +59,7 @@ class Server:
             settings.setdefault("slice_ms_max", os.environ["SLICE_MS_MAX"])
         self.settings = settings
         self.environment: dict[str, str] = {}
-        self.module = "tests.small_memory" if "SMALL_MEMORY" in os.environ else "deploy.cli"
+        self.module = next((f"tests.{name.lower()}" for name in _VARIANTS if name in os.environ), "deploy.cli")
         self.descriptors_max = 0
         self.port = free_port()
         self.http_port = free_port()

@@ -70,6 +70,9 @@ _LOCK_OF_STRENGTH: dict[int, int] = {
 _NEWEST = 1 << 63
 """A snapshot after every commit."""
 
+_ROWS = bytes(2)
+"""The index id in the keys of rows."""
+
 NOTHING = -1
 
 NOTIFICATION_BYTES_MAX = 512 << 10
@@ -82,6 +85,7 @@ _COMPOSED: dict[tuple[int, int], int] = {
     (INSERT, DELETE): NOTHING,
     (DELETE, INSERT): KEY_UPDATE,
     (KEY_UPDATE, UPDATE): KEY_UPDATE,
+    (UNIQUE_PUT, UNIQUE_DELETE): NOTHING,
     (UNIQUE_DELETE, UNIQUE_PUT): KEY_UPDATE,  # exclusive, and supersedes a version
     (ENTRY_DELETE, ENTRY_PUT): UNCHECKED,
 }
@@ -253,22 +257,27 @@ class Transaction:
         return written_over(self.writes, keys, found) if self.writes else found
 
     def find(self, key: bytes) -> bytes | None:
-        """As `get`, for who must not write the same key: if another transaction is changing it, that one decides first."""
-        if self.patient:
-            assert self.claims is not None
-            holder = self.claims.held.get(key)
-            if holder is not None and holder is not self and key in holder.writes:
-                raise KeyIsBusy(key, claiming.LOOK)
-        return self.get(key)
+        """As `get`, for who must not write the same key: if another transaction is changing it, or the row that it leads to, that one decides first."""
+        if not self.patient:
+            return self.get(key)
+        assert self.claims is not None
+        holder = self.claims.held.get(key)
+        if holder is not None and holder is not self and key in holder.writes:
+            raise KeyIsBusy(key, claiming.LOOK)
+        found = self.get(key)
+        if found is not None and key[4:6] != _ROWS:
+            self.find(key[:4] + _ROWS + found)
+        return found
 
-    def doubt(self, key: bytes) -> KeyIsBusy | None:
+    def doubt(self, key: bytes, *, is_duplicate: bool = False) -> KeyIsBusy | None:
         """Whether a statement must not be refused yet because this key is there, or is not: another transaction is about to delete the row, or has changed that
-        since the snapshot. None: it is as this one sees it."""
+        since the snapshot. None: it is as this one sees it. A foreign key also waits for who has only locked the row; a duplicate does not."""
         if not self.patient:
             return None
         assert self.claims is not None
         was_there = self._get_stored(key, self.snapshot) is not None
-        if was_there and self.claims.blockers(key, self, claiming.KEY_SHARE):
+        holders = self.claims.blockers(key, self, claiming.KEY_SHARE) if was_there else []
+        if any(not is_duplicate or key in holder.writes for holder in holders):
             return KeyIsBusy(key, claiming.KEY_SHARE)
         is_there = self._get_stored(key, _NEWEST) is not None
         return KeyIsBusy(key, claiming.LOOK) if is_there != was_there else None

@@ -149,8 +149,8 @@ def _describe(lost: LostKey, key: bytes, context: Context) -> str:
 
 
 def _key_columns(table: Table, index: Index | None) -> tuple[int, ...]:
-    if index is None or index.primary:
-        return table.row_key
+    if index is None:
+        return table.key_columns
     return tuple(part.number for part in index.key)
 
 

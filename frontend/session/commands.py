@@ -26,7 +26,7 @@ from frontend.session.explain import explain_columns, explain_statement
 from frontend.session.prepared import PreparedStatement
 from frontend.sql.ddl.setting_values import written_value
 from frontend.sql.executor.state import ExecutionState, Sleep
-from frontend.sql.parser import syntax, syntax_commands
+from frontend.sql.parser import syntax, syntax_commands, syntax_upkeep
 from frontend.sql.plan.logical import Column
 from frontend.stream.slots import position_of_snapshot
 from frontend.types import oids
@@ -359,7 +359,9 @@ def _writes_last(node: syntax.Statement) -> bool:
     """Whether a definition writes rows and entries after it has read everything."""
     if isinstance(node, syntax_commands.AlterTable):
         return [action.kind for action in node.actions] == ["add constraint"]
-    return isinstance(node, syntax_commands.CreateIndex)
+    return isinstance(node, syntax_commands.CreateIndex) or (
+        isinstance(node, syntax_upkeep.Cluster) and node.relation is not None
+    )
 
 
 def _run_ddl(client: Client, node: syntax.Statement, text: str, arguments: Arguments) -> Steps:

@@ -89,7 +89,7 @@ class Turns:
         transaction = self._block.transaction
         if not isinstance(end, SqlError) or end.rests_on is None or transaction is None or transaction.told:
             return None
-        return transaction.doubt(end.rests_on)
+        return transaction.doubt(end.rests_on, is_duplicate=end.sqlstate == "23505")
 
     def release_unneeded(self) -> None:
         """A statement has ended, and keeps of what it has waited for only what it has found."""

@@ -24,7 +24,7 @@ from typing import Any
 import msgspec
 
 from frontend.stream.changes import Change, Definition, Message, Operation, Part, TableName
-from frontend.stream.relations import Relations, StreamedRelation
+from frontend.stream.relations import KeyOnly, Relations, StreamedRelation
 from journal.event import Event, Write, WriteKind
 from journal.log.eventlog import Located
 from journal.pieces import Joiner
@@ -98,6 +98,7 @@ class Decoder:
         self._catalogs_ts = 0  # the moment at which the catalogs were so
         self._relations = Relations(self._catalogs_at(commit_ts), known)
         self._past = BeforeImages(view)
+        self._removed: _RemovedKeys | None = None  # of an event from before the view's horizon
         self.tables = tables
         self._by_prefix = self._wanted()
         self.before_images = before_images
@@ -116,6 +117,8 @@ class Decoder:
         event, lsn, end_lsn = located
         node, user, application = event.provenance
         catalogs = self._relations.catalogs
+        if self._beyond_history:
+            self._note_age(event, lambda: iter((event.writes,)))
         part = Part(event.position, event.commit_ts, event.txid, node, user, application, "", lsn, end_lsn, catalogs)
         if event.catalog_changes:
             survey = _Survey(self._relations, self._next_relations(event, is_whole=True))
@@ -172,6 +175,7 @@ class Decoder:
         def writes() -> Iterator[list[Write]]:
             return (located.event.writes for located in read())
 
+        self._note_age(event, writes)
         for change in self._changes(survey, writes, event.commit_ts, first.lsn):
             if change is None:
                 yield None
@@ -230,12 +234,22 @@ class Decoder:
             if not self._beyond_history:
                 raise
             if kind == _WRITE_DELETE:
-                return Change(lsn, DELETE, relation, relation.key_only(key), None)
+                return Change(lsn, DELETE, relation, self._key_only(relation, key), None)
             return Change(lsn, UPDATE, relation, None, relation.decode(value))
         before = relation.decode(stored) if stored is not None else None
         if kind == _WRITE_DELETE:
             return Change(lsn, DELETE, relation, before, None)
         return Change(lsn, UPDATE if before is not None else INSERT, relation, before, relation.decode(value))
+
+    def _note_age(self, event: Event, read: Callable[[], Iterator[list[Write]]]) -> None:
+        self._removed = _RemovedKeys(read) if event.commit_ts <= self._view.horizon else None
+
+    def _key_only(self, relation: StreamedRelation, key: bytes) -> KeyOnly | None:
+        """What is still known of a row that was deleted before the view's horizon."""
+        if relation.key_prefix == relation.prefix:
+            return relation.key_only(key)
+        entry = None if self._removed is None else self._removed.next(relation.key_prefix)
+        return None if entry is None else relation.key_only(entry)
 
     def _all_changes(self, survey: _Survey, event: Event, lsn: int) -> list[Change]:
         changes = self._changes(survey, lambda: iter((event.writes,)), event.commit_ts, lsn)
@@ -328,6 +342,25 @@ def _with_whole_values(read: ReadParts) -> ReadParts:
         return (located._replace(event=joiner.whole(located.event)) for located in read())
 
     return whole
+
+
+class _RemovedKeys:
+    """The entries that an event takes from primary keys beside the rows: one for each row that it deletes. Which belongs to which row is of no
+    matter, since nothing else is told of these rows."""
+
+    def __init__(self, read: Callable[[], Iterator[list[Write]]]) -> None:
+        self._read = read
+        self._entries: dict[bytes, Iterator[bytes]] = {}
+
+    def next(self, prefix: bytes) -> bytes | None:
+        """A further one of the index with this prefix. One that is given to a new row in the same event is a `KEY_UPDATE`."""
+        if prefix not in self._entries:
+            self._entries[prefix] = (
+                key
+                for key, _, kind in chain.from_iterable(self._read())
+                if kind in (WriteKind.UNIQUE_DELETE, WriteKind.KEY_UPDATE) and key.startswith(prefix)
+            )
+        return next(self._entries[prefix], None)
 
 
 class _Survey:

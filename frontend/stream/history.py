@@ -263,9 +263,9 @@ class History:
         numbers = readable_columns(self._principal, relation.oid, [column.number for column in relation.columns])
         if not numbers and not self._principal.is_superuser:
             return None
-        row_key = relation.table.row_key
-        is_whole = set(row_key) <= set(numbers)
-        return _Shown(members(relation.table, numbers), members(relation.table, row_key) if is_whole else ())
+        key = relation.table.key_columns
+        is_whole = set(key) <= set(numbers)
+        return _Shown(members(relation.table, numbers), members(relation.table, key) if is_whole else ())
 
     # ── rows ───────────────────────────────────────────────────────────────────────────────────────────────────────
 

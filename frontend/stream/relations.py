@@ -36,10 +36,11 @@ class StreamedRelation:
     Attributes:
         table: the catalog's record; schema: its schema's name; database: OID of the one that has it.
         prefix: of the keys of its rows.
+        key_prefix: of the keys that have its primary key's values: the same, unless that is an index beside the rows.
         columns: those that there are, in order.
         identity: attribute numbers of the columns by which a consumer finds an old row, as REPLICA IDENTITY says.
         is_full: these are all columns: with FULL, and where there is nothing better. So no update or delete is ever without an identity.
-        unique: attribute numbers of each unique key of columns besides the primary one.
+        unique: attribute numbers of each unique key of columns besides the one that the rows are stored under.
         has_unique_expression: there are further unique keys, which the row alone does not tell.
         moves_silently: a unique key may have changed in any update, not only in a `KEY_UPDATE`: one that no foreign key can refer to.
         decode: a stored row to its values.
@@ -48,7 +49,7 @@ class StreamedRelation:
     """
 
     __slots__ = (
-        "columns", "database", "decode", "encoders", "has_unique_expression", "identity", "is_full", "moves_silently", "oid", "prefix",
+        "columns", "database", "decode", "encoders", "has_unique_expression", "identity", "is_full", "key_prefix", "moves_silently", "oid", "prefix",
         "schema", "table", "types", "unique",
     )  # fmt: skip
 
@@ -61,10 +62,11 @@ class StreamedRelation:
         self.prefix = keys.prefix(table.storage, 0)
         self.columns: tuple[Column, ...] = tuple([column for column in table.columns if not column.dropped])
         indexes = catalog.indexes_of(table)
+        self.key_prefix = keys.prefix(table.storage, next((index.index_id for index in indexes if index.primary), 0))
         identity = _identity(table, indexes)
         self.is_full = not identity
         self.identity = identity or tuple([column.number for column in self.columns])
-        secondary = [index for index in indexes if index.unique and not index.primary]
+        secondary = [index for index in indexes if index.unique and not index.holds_rows]
         unique = [tuple([part.number for part in index.key]) for index in secondary]
         self.unique = tuple([numbers for numbers in unique if all(numbers)])
         self.has_unique_expression = len(self.unique) < len(unique)
@@ -76,8 +78,8 @@ class StreamedRelation:
         self.encoders: dict[Any, Any] = {}
 
     def key_only(self, key: bytes) -> KeyOnly | None:
-        """What a row's key tells of it; None: nothing."""
-        numbers = self.table.row_key
+        """What a key under `key_prefix` tells of a row; None: nothing."""
+        numbers = self.table.key_columns
         values = keys.row_key_values(key, [self.table.columns[number - 1].type for number in numbers])
         if not values:
             return None

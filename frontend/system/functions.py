@@ -270,7 +270,7 @@ def _table_bytes(context: Context, table: Table) -> int:
 
 def _index_bytes(context: Context, index: Index) -> int:
     table = context.catalog.table(index.table)
-    return 0 if index.primary else context.system.relation_bytes(table.storage, index.index_id)
+    return 0 if index.holds_rows else context.system.relation_bytes(table.storage, index.index_id)
 
 
 @scalar("pg_relation_size(regclass)", "pg_relation_size(regclass,text)", context=True)

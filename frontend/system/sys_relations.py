@@ -46,7 +46,7 @@ def _storage(context: Context) -> Iterator[Row]:
             size = context.system.relation_bytes(item.storage, 0)
             yield (schema, item.name, item.oid, item.storage, None, 0, size)
             for index in catalog.indexes_of(item):
-                if not index.primary:
+                if not index.holds_rows:
                     size = context.system.relation_bytes(item.storage, index.index_id)
                     yield (schema, item.name, item.oid, item.storage, index.name, index.index_id, size)
 

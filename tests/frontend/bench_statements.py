@@ -40,7 +40,7 @@ def bench_catalog() -> Any:
                 index_id=0,
                 key=parts,
                 unique=True,
-                primary=True,
+                holds_rows=True,
             )
             indexes = (oid + 1,)
         found[oid] = Table(

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from storage.catalog import Column
-from storage.rows import Interval, Range, encode_row, encode_value, row_decoder, table_decoder
+from storage.rows import Interval, Range, encode_row, encode_value, heads_decoder, row_decoder
 
 VALUES = st.tuples(
     st.one_of(st.none(), st.integers(-(2**63), 2**63 - 1)),
@@ -37,7 +37,8 @@ def test_some_columns_of_a_row(values: tuple[object, ...], written: int, wanted:
         Column(number=number, name=f"c{number}", type=kind, missing=encode_value(value))
         for number, (kind, value) in enumerate(zip(TYPES, values, strict=True), 1)
     ]
-    row = table_decoder(columns, wanted)(encode_row(values[:written]))
+    row, whole = heads_decoder(columns, wanted)([encode_row(values[:written]), encode_row(values)])
+    assert row == whole
     assert [row[number - 1] for number in sorted(wanted)] == [values[number - 1] for number in sorted(wanted)]
 
 

@@ -231,19 +231,19 @@ class Grouping:
         if known is not None:
             return known
         source, attribute = self.query.binding.provenance.get(expression.id, (None, 0))
-        if not isinstance(source, TableSource) or not source.table.row_key or source.query is not self.query:
+        if not isinstance(source, TableSource) or source.query is not self.query:
             return None
-        key = next((item.oid for item in source.table.constraints if item.kind == "p"), None)
+        key = source.table.primary_key
         if key is None:
             return None
         shared = set(range(len(self.keys)))
         for members in self.sets or ():
             shared &= set(members)
         grouped = {self.keys[place].id for place in shared if isinstance(self.keys[place], logical.ColumnRef)}  # type: ignore[attr-defined]
-        if any(source.use(number).id not in grouped for number in source.table.row_key):
+        if any(source.use(number).id not in grouped for number in key.columns):
             return None
         if not self.query.binding.view_depth:
-            self.query.binding.grouped_keys.add(key)
+            self.query.binding.grouped_keys.add(key.oid)
         column = self.query.new_column(source.column_name(attribute), expression)
         self._added[expression.id] = column
         self.keys.append(replace(expression, position=0))

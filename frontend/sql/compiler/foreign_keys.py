@@ -48,9 +48,10 @@ class Links:
 
     def __init__(self, target: logical.WriteTarget, writer: RowWriter, changed: frozenset[int] | None) -> None:
         self.table = target.table
+        self.key_columns = target.table.key_columns
         self.writer = writer
         # A row that gets another key is another row to the checks that already wait for COMMIT.
-        moves = changed is not None and bool(changed & set(target.table.row_key))
+        moves = changed is not None and bool(changed & set(self.key_columns))
         self.own = [
             constraint
             for constraint in target.checked_later
@@ -119,7 +120,7 @@ def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
                 if (
                     old is None
                     or values != _take(old, constraint.columns)
-                    or (constraint.deferrable and _take(new, links.table.row_key) != _take(old, links.table.row_key))
+                    or (constraint.deferrable and _take(new, links.key_columns) != _take(old, links.key_columns))
                 ):
                     checks.append(Deferred(links.table, constraint, key, values, False))
         if old is not None:
@@ -323,7 +324,7 @@ class ParentFinder:
     """Finds the parent row of a child's values by its key.
 
     Attributes:
-        parent, index: what it was made for; the primary key is no index.
+        parent, index: what it was made for; a key that the rows are stored under is no index.
     """
 
     __slots__ = ("_limits", "_make_key", "_places", "_rows_at", "index", "parent")
@@ -418,11 +419,11 @@ def _decoder(table: Table) -> Callable[[bytes], Row]:
 
 def _unique_index(catalog: Catalog, parent: Table, constraint: Constraint) -> Index:
     for index in catalog.indexes_of(parent):
-        if index.oid == constraint.index and not index.primary:
+        if index.oid == constraint.index and not index.holds_rows:
             return index
     wanted = set(constraint.foreign_columns)
     for index in catalog.indexes_of(parent):
-        if index.exclusive and not index.primary and {part.number for part in index.key} == wanted:
+        if index.exclusive and not index.holds_rows and {part.number for part in index.key} == wanted:
             return index
     raise SqlError("42830", f'there is no unique constraint matching given keys for referenced table "{parent.name}"')
 
@@ -529,7 +530,12 @@ def _way_to_children(
         return None, numbers, [KeyColumn(child.columns[number - 1].type, nullable=False) for number in numbers]
     for index in catalog.indexes_of(child):
         parts = index.key[: len(wanted)]
-        if index.primary or not index.valid or index.predicate is not None or {part.number for part in parts} != wanted:
+        if (
+            index.holds_rows
+            or not index.valid
+            or index.predicate is not None
+            or {part.number for part in parts} != wanted
+        ):
             continue
         if index.method == "gin":
             continue

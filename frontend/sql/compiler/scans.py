@@ -11,7 +11,7 @@ from typing import Any
 
 from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline
 from frontend.sql.compiler.source import Binding, Scope
-from frontend.sql.executor import inverted, operators, ranges, spilling
+from frontend.sql.executor import inverted, operators, ranges, row_hints, spilling
 from frontend.sql.executor.stored_numbers import stored_numbers
 from frontend.sql.plan import logical
 from frontend.sql.plan.physical import AccessPath
@@ -67,6 +67,10 @@ class _Reader:
         pseudo = {logical.ROW_KEY, logical.CTID, logical.XMIN}
         self.with_key = bool(attributes & pseudo)
         self.with_row = bool(attributes - pseudo - {logical.TABLEOID, logical.CMIN, logical.CMAX, logical.XMAX})
+        types = [self.table.columns[number - 1].type for number in self.table.key_columns]
+        self._has_integer_key = len(types) == 1 and types[0] in _SIGNED
+        if logical.CTID in attributes and self._has_integer_key and not self.table.row_key:
+            self.with_row = True
         self.row = self.module.fresh("r")
         self.key = self.module.fresh("k")
         first, pipe.asked_first = pipe.asked_first, None
@@ -160,8 +164,9 @@ class _Reader:
         if attribute == logical.ROW_KEY:
             return Binding(self.key, False)
         if attribute == logical.CTID:
-            key = [self.table.columns[number - 1].type for number in self.table.row_key]
-            tid = ranges.tid_of_integer if len(key) == 1 and key[0] in _SIGNED else ranges.tid_of
+            if self._has_integer_key and not self.table.row_key:
+                return Binding(f"divmod({self.row}[{self.table.key_columns[0] - 1}], 65536)", False)
+            tid = ranges.tid_of_integer if self._has_integer_key else ranges.tid_of
             return Binding(f"{self.module.bind(tid, 'tid')}({self.key})", False)
         if attribute == logical.XMIN:
             version = self.module.bind(operators.row_version, "row_version")
@@ -365,7 +370,9 @@ def _one(reader: _Reader, path: AccessPath, scope: Scope, extra: tuple[str, ...]
 def _found(reader: _Reader, path: AccessPath, scope: Scope, names: list[str], point: bool) -> None:
     if point and path.index is None:
         _row_point(reader, path, scope, names)
-    elif point and path.index is not None:
+    elif point and reader.with_row and _has_hints(path):
+        _hinted_point(reader, path, scope, names[0])
+    elif point:
         _entry_point(reader, path, scope, names)
     else:
         _range(reader, path, scope, names)
@@ -387,6 +394,22 @@ def _row_point(reader: _Reader, path: AccessPath, scope: Scope, names: list[str]
     function.line(f"{value} = {reader.reads}.get({key})")
     with function.block(f"if {value} is not None:"):
         reader.decode_value(value)
+        reader.emit(scope)
+
+
+def _has_hints(path: AccessPath) -> bool:
+    is_integer = len(path.key) == 1 and path.key[0].type in _SIGNED and path.equals != (None,)
+    return is_integer and path.index is not None and path.index.primary
+
+
+def _hinted_point(reader: _Reader, path: AccessPath, scope: Scope, number: str) -> None:
+    function, module = reader.function, reader.module
+    assert path.index is not None
+    find = row_hints.row_finder(reader.table, path.index, path.key[0], module.names[reader.decode])
+    found = module.fresh("f")
+    function.line(f"{found} = {module.bind(find, 'find_row')}({reader.reads}, {number})")
+    with function.block(f"if {found} is not None:"):
+        function.line(f"{reader.key}, {reader.row} = {found}")
         reader.emit(scope)
 
 

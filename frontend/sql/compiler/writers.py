@@ -32,6 +32,7 @@ from frontend.isolation.transaction import (
     DELETE,
     ENTRY_DELETE,
     ENTRY_PUT,
+    EXCLUSIVE,
     INSERT,
     KEY_UPDATE,
     MOVED,
@@ -50,7 +51,7 @@ from frontend.sql.plan import logical
 from frontend.types.registry import type_by_oid
 from storage.catalog import Index, Table
 from storage.keys import KeyColumn, column_encoder, prefix, successor
-from storage.rows import row_encoder, table_decoder
+from storage.rows import heads_decoder, row_encoder, table_decoder
 
 if TYPE_CHECKING:
     from frontend.context import Context
@@ -60,11 +61,14 @@ Row = list[Any]
 NewWrite = tuple[bytes, bytes, int]
 """A key that nobody has written, its post-image, and the kind of the write."""
 
-Scanner = Callable[["Transaction", list[tuple[bytes, bytes]], "Context"], tuple[list[NewWrite], Row | None]]
-"""(transaction, stored rows with their keys, context) → what is to be written for them, up to a row that has NULL in its new key."""
+Scanner = Callable[["Transaction", list[tuple[bytes, bytes]], "Context"], list[NewWrite]]
+"""(transaction, stored rows with their keys, context) → what is to be written for them, in their order."""
 
 WRITERS_MAX = 512
 _ROW_ID = Struct(">IHQ")
+
+_AFTER_HOLDER = f"transaction.lock(key, {EXCLUSIVE}); "
+"""Source before an UPDATE is refused for a duplicate: another transaction may be deleting the row, and then there is nothing to update."""
 
 _writers: OrderedDict[tuple[int, ...], tuple[tuple[object, ...], RowWriter]] = OrderedDict()
 
@@ -113,8 +117,8 @@ class RowWriter:
         self.target = target
         self.table = target.table
         self.decode = table_decoder(target.table.columns)
-        self.primary = next((bound.index for bound in target.indexes if bound.index.primary), None)
-        others = [bound for bound in target.indexes if not bound.index.primary]
+        self.primary = next((bound.index for bound in target.indexes if bound.index.holds_rows), None)
+        others = [bound for bound in target.indexes if not bound.index.holds_rows]
         self.secondary = [bound for bound in others if bound.index.method != "gin"]
         self.inverted = [bound for bound in others if bound.index.method == "gin"]
         module = Module(plain=True)
@@ -498,7 +502,7 @@ class _WriterSource:
                     f"raise {self.module.bind(self.writer.deferrable_arbiter, 'deferrable')}({index.name!r}, context)"
                 )
                 break
-            if index.primary:
+            if index.holds_rows:
                 function.line(f"key = {self._row_key('row')}")
                 function.line("if transaction.find(key) is not None: return key")
                 continue
@@ -540,18 +544,13 @@ class _WriterSource:
         wanted = {number for number, identity in enumerate(self.target.row_ids, 1) if identity in used} | set(row_key)
         function = self._function("scanned", ["transaction", "pairs", "context=None"])
         function.line("found = []; append = found.append")
-        with function.block("for key, value in pairs:"):
-            if wanted:
-                function.line(f"row = {self.module.bind(table_decoder(self.table.columns, wanted), 'decode')}(value)")
-            if row_key:
-                function.line(
-                    f"if {' or '.join([f'row[{number - 1}] is None' for number in row_key])}: return found, row"
-                )
+        decode = self.module.bind(heads_decoder(self.table.columns, wanted), "decode")
+        with function.block(f"for (key, value), row in zip(pairs, {decode}([value for _, value in pairs])):"):
             if moves:
                 function.line(f"key = {self._row_key('row')}")
                 function.line(f"append((key, value, {MOVED}))")
             self._append_entries(function, secondary, inverted)
-        function.finish("found, None")
+        function.finish("found")
 
     def write_insert_many(self) -> None:
         """Without duplicate reads where a key cannot exist: past the last key, or in a table that was empty."""
@@ -661,16 +660,19 @@ class _WriterSource:
         encode = self.module.bind(row_encoder(self.table.columns), "encode_row")
         self._prepare(function, "new", changed)
         touched = changed | {number for number, _ in self.target.generated}
-        moves = bool(touched & set(self.table.row_key))
+        # A row with a row id moves, too: whoever follows changes is told that the old key is gone.
+        moves = bool(touched & set(self.table.key_columns))
         touched_ids = {self.target.row_ids[number - 1] for number in touched}
         function.line("new_key = key")
         if moves:
-            same = " and ".join([f"old[{number - 1}] == new[{number - 1}]" for number in self.table.row_key])
+            same = " and ".join([f"old[{number - 1}] == new[{number - 1}]" for number in self.table.key_columns])
             with function.block(f"if not ({same}):"):
                 function.line(f"new_key = {self._row_key('new')}")
-                function.line(
-                    f"if new_key != key and transaction.find(new_key) is not None: {self._duplicate(None, [], 'new', 'new_key')}"
-                )
+                if self.table.row_key:
+                    duplicate = self._duplicate(None, [], "new", "new_key")
+                    function.line(
+                        f"if new_key != key and transaction.find(new_key) is not None: {_AFTER_HOLDER}{duplicate}"
+                    )
 
         def concerned(indexes: list[logical.BoundIndex]) -> list[logical.BoundIndex]:
             return [
@@ -697,7 +699,7 @@ class _WriterSource:
                     function.line(f"{names.unique_new} = {unique}")
                     with function.block(f"if {names.new} != {names.old} and {names.unique_new}:"):
                         function.line(
-                            f"if transaction.find({names.new}) is not None: {self._duplicate(bound, values, 'new', names.new)}"
+                            f"if transaction.find({names.new}) is not None: {_AFTER_HOLDER}{self._duplicate(bound, values, 'new', names.new)}"
                         )
 
             self._with_predicate(function, bound, "old", of_old)

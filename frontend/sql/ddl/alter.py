@@ -175,7 +175,7 @@ def _drop_constraint(environment: DdlEnvironment, oid: int, action: Action) -> W
     removal = Removal(environment, cascade=action.cascade)
     removal.add(Doomed("constraint", oid, found.oid))
     removal.run()
-    if found.kind == "p":
+    if found.kind == "p" and table.row_key:
         # Rows were stored under the key that is gone: they get hidden row ids, in a new storage.
         current = environment.draft.catalog.table(oid)
         changed = msgspec.structs.replace(rewrite.in_new_storage(environment, current, only_moves=True), row_key=())

@@ -73,7 +73,7 @@ def _add_column(environment: DdlEnvironment, oid: int, action: Action) -> Work:
     whole = with_column(whole, column)
     for node in table_constraints(defined.constraints):
         if node.kind == "primary key":
-            if constraints.primary_key(table) is not None:
+            if table.primary_key is not None:
                 raise SqlError("42P16", f'multiple primary keys for table "{table.name}" are not allowed')
             column = msgspec.structs.replace(column, not_null=True)
     whole = with_column(whole, column)
@@ -275,7 +275,7 @@ def _drop_not_null(environment: DdlEnvironment, oid: int, action: Action) -> Non
     column = names.require_column(table, action.name or "")
     if column.identity:
         raise SqlError("42601", f'column "{column.name}" of relation "{table.name}" is an identity column')
-    key = constraints.primary_key(table)
+    key = table.primary_key
     if key is not None and column.number in key.columns:
         raise SqlError("42P16", f'column "{column.name}" is in a primary key')
     identity = identity_index(environment.draft.catalog, table)

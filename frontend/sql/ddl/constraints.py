@@ -1,8 +1,8 @@
 """Adding constraints to a table: keys, checks, foreign keys.
 
 CREATE TABLE and ALTER TABLE use the same functions; `fresh` says that the table has no rows yet, so that nothing needs to be
-built or checked. PRIMARY KEY and UNIQUE make an index of the constraint's name. A primary key is the key that rows are stored
-under, so adding one to a table with rows rewrites it.
+built or checked. PRIMARY KEY and UNIQUE make an index of the constraint's name. A table that has no rows yet will store them under its primary
+key. Rows that are there already stay where they are, and the key is an index beside them.
 """
 
 from __future__ import annotations
@@ -79,7 +79,7 @@ def _add_key(environment: DdlEnvironment, table: Table, node: syntax_commands.Co
     primary = node.kind == "primary key"
     if primary and node.deferrable:
         raise unsupported("DEFERRABLE PRIMARY KEY", position=node.position or None)
-    if primary and primary_key(table) is not None:
+    if primary and table.primary_key is not None:
         raise SqlError("42P16", f'multiple primary keys for table "{table.name}" are not allowed')
     if node.tablespace not in (None, "pg_default"):
         raise SqlError("42704", f'tablespace "{node.tablespace}" does not exist')
@@ -102,46 +102,38 @@ def _add_key(environment: DdlEnvironment, table: Table, node: syntax_commands.Co
         constraint=constraint_oid,
         immediate=not node.deferrable,
     )
-    yield from _install_key(environment, table, index, node, columns, fresh)
+    changed = indexes.attach(environment, with_constraint(table, _key_constraint(index, node)), index)
+    if primary and (fresh or (yield from rewrite.is_empty(environment, changed))):
+        if not fresh:  # older snapshots and other transactions may know of rows there
+            changed = rewrite.in_new_storage(environment, changed, only_moves=True)
+        changed = msgspec.structs.replace(_not_null(changed, index), next_index_id=table.next_index_id)
+        environment.draft.put(*rewrite.under_primary_key(environment, changed))
+    elif not fresh:
+        yield from rewrite.build_index(environment, changed, index)
+        if primary:
+            environment.draft.put(_not_null(changed, index))
 
 
-def _install_key(
-    environment: DdlEnvironment,
-    table: Table,
-    index: Index,
-    node: syntax_commands.Constraint,
-    columns: list[Column],
-    fresh: bool,
-) -> Work:
-    constraint = Constraint(
+def _key_constraint(index: Index, node: syntax_commands.Constraint) -> Constraint:
+    return Constraint(
         oid=index.constraint,
         name=index.name,
         kind="p" if index.primary else "u",
-        columns=tuple(column.number for column in columns),
+        columns=tuple(part.number for part in index.key),
         index=index.oid,
         deferrable=node.deferrable,
         initially_deferred=node.initially_deferred,
     )
-    changed = with_constraint(table, constraint)
-    if not index.primary:
-        changed = indexes.attach(environment, changed, index)
-        if not fresh:
-            yield from rewrite.build_index(environment, changed, index)
-        return
-    numbers = {column.number for column in columns}
-    marked = tuple(
+
+
+def _not_null(table: Table, index: Index) -> Table:
+    """The table with the columns of its primary key marked."""
+    numbers = {part.number for part in index.key}
+    marked = [
         msgspec.structs.replace(column, not_null=True) if column.number in numbers else column
         for column in table.columns
-    )
-    changed = msgspec.structs.replace(
-        changed, columns=marked, row_key=constraint.columns, indexes=(*table.indexes, index.oid)
-    )
-    if fresh:
-        environment.draft.put(changed, index)
-        return
-    changed = rewrite.in_new_storage(environment, changed, only_moves=True)
-    environment.draft.put(changed, index)
-    yield from rewrite.rewrite_rows(environment, table, changed)
+    ]
+    return msgspec.structs.replace(table, columns=tuple(marked))
 
 
 def _key_columns(table: Table, node: syntax_commands.Constraint) -> list[Column]:
@@ -196,32 +188,15 @@ def _adopt_index(environment: DdlEnvironment, table: Table, node: syntax_command
         )
         if catalog.relation(table.schema, name) is not None:
             raise names.duplicate_relation(name)
-    columns = [table.columns[part.number - 1] for part in found.key]
-    index = msgspec.structs.replace(found, name=name, constraint=environment.draft.new_oid(table.oid))
+    if primary and found.nulls_not_distinct:
+        raise SqlError("42P16", "primary keys cannot use NULLS NOT DISTINCT indexes")
+    constraint_oid = environment.draft.new_oid(table.oid)
+    index = msgspec.structs.replace(found, name=name, constraint=constraint_oid, primary_beside=primary)
+    changed = with_constraint(table, _key_constraint(index, node))
+    environment.draft.put(_not_null(changed, index) if primary else changed, index)
     if primary:
-        # The rows themselves become the index; its own entries go with the old storage.
-        index = msgspec.structs.replace(index, primary=True, index_id=0)
-        table = msgspec.structs.replace(table, indexes=tuple(oid for oid in table.indexes if oid != found.oid))
-        yield from _install_key(environment, table, index, node, columns, fresh=False)
-        return
-    constraint = Constraint(
-        oid=index.constraint,
-        name=name,
-        kind="u",
-        columns=tuple(column.number for column in columns),
-        index=index.oid,
-        deferrable=node.deferrable,
-        initially_deferred=node.initially_deferred,
-    )
-    environment.draft.put(with_constraint(table, constraint), index)
-
-
-def primary_key(table: Table) -> Constraint | None:
-    """The table's primary key constraint."""
-    for constraint in table.constraints:
-        if constraint.kind == "p":
-            return constraint
-    return None
+        columns = [table.columns[number - 1] for number in sorted({part.number for part in found.key})]
+        yield from rewrite.validate_not_null(environment, table, *[each for each in columns if not each.not_null])
 
 
 # ── checks ──────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -384,7 +359,7 @@ def _referenced_key(environment: DdlEnvironment, table: Table, columns: list[str
     """The unique index that the referenced columns are the key of."""
     catalog = environment.draft.catalog
     if not columns:
-        key = primary_key(table)
+        key = table.primary_key
         if key is None:
             raise SqlError("42704", f'there is no primary key for referenced table "{table.name}"')
         return catalog.index(key.index), [table.columns[number - 1] for number in key.columns]

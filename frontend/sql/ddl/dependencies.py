@@ -451,9 +451,7 @@ class Removal:
                 table = draft.catalog.objects.get(index.table)
                 if isinstance(table, Table):
                     remaining = tuple(other for other in table.indexes if other != oid)
-                    row_key = () if index.primary else table.row_key
-                    changed = msgspec.structs.replace(table, indexes=remaining)
-                    draft.put(changed if row_key == table.row_key else changed)
+                    draft.put(msgspec.structs.replace(table, indexes=remaining))
         draft.drop(*gone)
         self._drop_attributes()
         self._unpublish(gone)

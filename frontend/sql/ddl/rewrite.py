@@ -8,13 +8,14 @@ other direction a transaction that planned with the old definition depends on it
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from frontend.errors import SqlError
-from frontend.isolation.transaction import MOVED
+from frontend.isolation.transaction import ENTRY_PUT, MOVED
 from frontend.keywords import quote_identifier
 from frontend.sql.binder.statement import Query, StatementBinding
 from frontend.sql.binder.write_targets import bind_write_target, new_row_ids
@@ -30,7 +31,9 @@ from storage.catalog import Column, Constraint, Index, Table, is_temporary
 from storage.rows import table_decoder
 
 if TYPE_CHECKING:
-    from frontend.sql.compiler.writers import Scanner
+    from frontend.context import Context
+    from frontend.isolation.transaction import Transaction
+    from frontend.sql.compiler.writers import NewWrite, Scanner
     from frontend.sql.ddl.environment import Batch, DdlEnvironment, Work
 
 CHUNK_ROWS = 256
@@ -38,6 +41,8 @@ PRESENT_MAX = 100_000
 """Referenced keys that the validation of a foreign key remembers having found."""
 
 Row = list[Any]
+
+_kind = itemgetter(2)
 
 
 def table_writer(environment: DdlEnvironment, table: Table) -> RowWriter:
@@ -91,14 +96,27 @@ _YIELD: Batch = []
 
 
 def build_index(environment: DdlEnvironment, table: Table, index: Index) -> Work:
-    """The entries of a new index for all rows; 23505 where a unique one meets two equal keys."""
+    """The entries of a new index for all rows; 23505 where a unique one meets two equal keys, 23502 where a primary key meets NULL."""
     writes = SortedWrites(
         environment.transaction,
         is_unread=(index.exclusive or not index.unique) and not is_temporary(table.oid),  # else it is looked at below
         may_collide=index.unique,
     )
-    yield from _write_scanned(environment, table, table, table_writer(environment, table).scanner(index.oid), writes)
+    scanner = table_writer(environment, table).scanner(index.oid)
+    nulls: list[bytes] = []  # the first row that a primary key cannot have
+
+    def scan(transaction: Transaction, pairs: list[tuple[bytes, bytes]], context: Context) -> list[NewWrite]:
+        found = scanner(transaction, pairs, context)
+        if index.primary and not nulls and ENTRY_PUT in map(_kind, found):
+            nulls.append(pairs[[*map(_kind, found)].index(ENTRY_PUT)][1])
+        return found
+
+    yield from _write_scanned(environment, table, table, scan, writes)
     yield from _check_distinct(environment, table, index)
+    if nulls:  # PostgreSQL tells of duplicates first
+        row = table_decoder(table.columns)(nulls[0])
+        number = min([part.number for part in index.key if row[part.number - 1] is None])
+        raise contains_null(environment, table, table.columns[number - 1])
 
 
 def _write_scanned(
@@ -108,13 +126,8 @@ def _write_scanned(
     transaction, context = environment.transaction, environment.context
     try:
         for pairs in _stored_rows(environment, before):
-            found, null = scan(transaction, pairs, context)
-            for _ in writes.add(found):
+            for _ in writes.add(scan(transaction, pairs, context)):
                 yield _YIELD
-            if null is not None:  # PostgreSQL tells of duplicates first
-                yield from (_YIELD for _ in writes.write())
-                column = next(after.columns[number - 1] for number in after.row_key if null[number - 1] is None)
-                raise contains_null(environment, after, column)
             yield _YIELD
         for _ in writes.write():
             yield _YIELD
@@ -125,7 +138,7 @@ def _write_scanned(
             index for index in indexes if keys.prefix(after.storage, index.index_id) == key[: keys.PREFIX_LENGTH]
         )
         row_key = keys.prefix(after.storage, 0) + value
-        stored = value if index.primary else duplicate.others.get(row_key) or transaction.get(row_key)
+        stored = value if index.holds_rows else duplicate.others.get(row_key) or transaction.get(row_key)
         raise not_unique(environment, after, index, table_decoder(after.columns)(stored or b"")) from None
 
 
@@ -209,6 +222,17 @@ def in_new_storage(environment: DdlEnvironment, table: Table, *, only_moves: boo
     return msgspec.structs.replace(table, storage=storage, generation=table.generation + changed)
 
 
+def under_primary_key(environment: DdlEnvironment, table: Table) -> tuple[Table] | tuple[Table, Index]:
+    """What has to be put into the draft for a table with a new, empty storage, so that it keeps its rows under its primary key if it has one."""
+    if table.primary_key is None or table.row_key:
+        return (table,)
+    index = environment.draft.catalog.index(table.primary_key.index)
+    return (
+        msgspec.structs.replace(table, row_key=table.primary_key.columns),
+        msgspec.structs.replace(index, index_id=0, holds_rows=True, primary_beside=False),
+    )
+
+
 def _complete_indexes(environment: DdlEnvironment, table: Table, only_kept: bool) -> None:
     """All rows of the table are written anew, with the entries of their indexes: those are valid that had not been built to the end, too."""
     catalog = environment.draft.catalog
@@ -228,7 +252,7 @@ def rewrite_rows(
     if transform is None:
         # Of two rows that are equal in another unique index one is read again: there may be such rows if it was never complete.
         indexes = [index for index in environment.draft.catalog.indexes_of(after) if index.is_kept]
-        is_unread = all(index.exclusive if index.primary else not index.unique for index in indexes)
+        is_unread = all(index.exclusive if index.holds_rows else not index.unique for index in indexes)
         writes = SortedWrites(transaction, is_unread=is_unread and not is_temporary(after.oid))
         yield from _write_scanned(environment, before, after, writer.scanner(None), writes)
         for index in indexes:
@@ -289,20 +313,28 @@ def contains_null(environment: DdlEnvironment, table: Table, column: Column) -> 
     )
 
 
+def is_empty(environment: DdlEnvironment, table: Table) -> Generator[Batch, None, bool]:
+    """Whether the table has no rows."""
+    for pairs in _stored_rows(environment, table):
+        if pairs:
+            return False
+        yield _YIELD
+    return True
+
+
 def require_empty(environment: DdlEnvironment, table: Table, column: Column) -> Work:
     """23502 unless the table has no rows: a new NOT NULL column without a value for them."""
-    for chunk in table_rows(environment, table):
-        if chunk:
-            raise contains_null(environment, table, column)
-        yield _YIELD
+    if not (yield from is_empty(environment, table)):
+        raise contains_null(environment, table, column)
 
 
-def validate_not_null(environment: DdlEnvironment, table: Table, column: Column) -> Work:
-    """23502 where a row has NULL in the column."""
-    place = column.number - 1
-    for chunk in table_rows(environment, table):
-        if any(row[place] is None for _, row in chunk):
-            raise contains_null(environment, table, column)
+def validate_not_null(environment: DdlEnvironment, table: Table, *columns: Column) -> Work:
+    """23502 where a row has NULL in one of the columns."""
+    places = [column.number - 1 for column in columns]
+    for chunk in table_rows(environment, table) if columns else ():
+        null = _first_null([row for _, row in chunk], places)
+        if null is not None:
+            raise contains_null(environment, table, table.columns[null[1]])
         yield _YIELD
 
 

@@ -118,7 +118,7 @@ def _define(
             wanted.append(element)
     _check_columns(defined)
     keys = sum(1 for item in wanted if item.kind == "primary key") + sum(
-        "indexes" in like.including and isinstance(source, Table) and constraints.primary_key(source) is not None
+        "indexes" in like.including and isinstance(source, Table) and source.primary_key is not None
         for like, source, _ in likes
     )
     if keys > 1:
@@ -276,6 +276,8 @@ def _copy_index(
         schema=table.schema,
         table=table.oid,
         index_id=0 if index.primary else table.next_index_id,
+        holds_rows=index.primary,
+        primary_beside=False,
         key=tuple(parts),
         include=tuple(mapping[number] for number in index.include),
         constraint=constraint_oid,

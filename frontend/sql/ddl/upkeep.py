@@ -1,7 +1,7 @@
-"""REINDEX and CLUSTER: checked as PostgreSQL checks them, and done by doing nothing.
+"""REINDEX and CLUSTER: checked as PostgreSQL checks them, and mostly done by doing nothing.
 
 An index is a part of what a transaction writes, so it cannot differ from its table (`boreal verify` compares them). Only one that was never built to its end
-(index_jobs.py) is built by REINDEX. Rows are in the order of the primary key whatever CLUSTER says. What CLUSTER remembers of a table, and pg_index shows, is kept.
+(index_jobs.py) is built by REINDEX. Rows can have no other order than that of their primary key: CLUSTER on it moves them under a key that came after them. What CLUSTER remembers of a table, and pg_index shows, is kept.
 """
 
 from __future__ import annotations
@@ -12,8 +12,7 @@ import msgspec
 
 from frontend.errors import SqlError
 from frontend.rights import not_owner
-from frontend.sql.ddl import names
-from frontend.sql.ddl.environment import at_once
+from frontend.sql.ddl import names, rewrite
 from frontend.sql.ddl.indexes import renew
 from frontend.sql.ddl.physical import own_index, require_valid
 from frontend.sql.ddl.utility_options import boolean_option
@@ -78,11 +77,13 @@ def _reindex_relation(environment: DdlEnvironment, node: syntax_upkeep.Reindex) 
             yield from renew(environment, index.oid, concurrently=node.concurrently)
 
 
-@at_once
-def cluster(environment: DdlEnvironment, node: syntax_upkeep.Cluster) -> str:
+def cluster(environment: DdlEnvironment, node: syntax_upkeep.Cluster) -> Steps:
     """CLUSTER."""
     _check_verbose(node.options)
     if node.relation is None:
+        for item in [*environment.draft.catalog.objects.values()]:
+            if isinstance(item, Table) and environment.context.principal.owns(item):
+                yield from _put_in_order(environment, item)
         return "CLUSTER"
     table = names.require_relation(environment, node.relation)
     if not isinstance(table, Table):
@@ -91,6 +92,7 @@ def cluster(environment: DdlEnvironment, node: syntax_upkeep.Cluster) -> str:
     if node.index is None:
         if environment.draft.catalog.objects.get(table.clustered_on) is None:
             raise SqlError("42704", f'there is no previously clustered index for table "{table.name}"')
+        yield from _put_in_order(environment, table)
         return "CLUSTER"
     index = own_index(environment, table, node.index)
     if index.method != "btree":
@@ -99,8 +101,20 @@ def cluster(environment: DdlEnvironment, node: syntax_upkeep.Cluster) -> str:
     if index.predicate is not None:
         raise SqlError("0A000", f'cannot cluster on partial index "{index.name}"')
     require_valid(index)
-    environment.draft.put(msgspec.structs.replace(table, clustered_on=index.oid))
+    table = msgspec.structs.replace(table, clustered_on=index.oid)
+    environment.draft.put(table)
+    yield from _put_in_order(environment, table)
     return "CLUSTER"
+
+
+def _put_in_order(environment: DdlEnvironment, table: Table) -> Work:
+    """Write a table anew under its primary key, if it is clustered on one that is beside its rows."""
+    if table.row_key or table.primary_key is None or table.primary_key.index != table.clustered_on:
+        return
+    names.require_no_pending(environment, table, "CLUSTER")
+    records = rewrite.under_primary_key(environment, rewrite.in_new_storage(environment, table, only_moves=True))
+    environment.draft.put(*records)
+    yield from rewrite.rewrite_rows(environment, table, records[0])
 
 
 def _check_verbose(options: Sequence[Option]) -> None:

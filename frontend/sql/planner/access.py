@@ -138,7 +138,7 @@ def shapes(scan: logical.Scan, catalog: Catalog | None, *, inverted: bool = Fals
         return found
     for oid in table.indexes:
         index = catalog.objects.get(oid)
-        if not isinstance(index, Index) or index.primary or not index.valid or (index.method == "gin") != inverted:
+        if not isinstance(index, Index) or index.holds_rows or not index.valid or (index.method == "gin") != inverted:
             continue
         bound = _bound_parts(table, index, catalog)
         if bound is None:
@@ -606,8 +606,8 @@ def ordered_path(
             ):
                 place += 1
             if place >= len(shape.expressions) or stripped(key.expression) != shape.expressions[place]:
-                # Behind a complete unique key nothing is left to order.
-                matched = place == len(shape.expressions) and shape.unique and shape.index is None
+                # Behind a complete primary key nothing is left to order.
+                matched = place == len(shape.expressions) and (shape.index is None or shape.index.primary)
                 break
             column = shape.columns[place]
             descending = column.descending != reverse

@@ -368,6 +368,8 @@ class Planner(JoinPlanner):
                 if wanted is None:
                     break
                 ordered = PresortedSort(columns=node.columns, input=ordered, keys=keys, presorted=count)
+            elif wanted is not None and walk.is_volatile(node.input):
+                return ordered  # a queue's pg_try_advisory_lock(id) would take all rows before they are sorted
             if self.cost(ordered).partial(part) <= self.cost(best).partial(part):
                 return ordered
             break

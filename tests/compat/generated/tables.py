@@ -1,7 +1,7 @@
 """The tables that random statements are about: 4 to 40 columns, half of the values NULL, the same rows in several forms.
 
     plain      tables without indexes but their primary keys
-    indexed    the same with an index on nearly every column
+    indexed    the same with an index on nearly every column, and a primary key that came after the rows
     viewed     views of the same names over `plain`
 
 A statement names tables without a schema, so that `search_path` decides which form it meets.
@@ -92,11 +92,12 @@ def script(tables: list[Table], chance: Random) -> list[str]:
     for table in tables:
         definitions = ", ".join(f"{column.name} {column.type}" for column in table.columns[1:])
         made.append(f"create table plain.{table.name} (id int primary key, {definitions})")
-        made.append(f"create table indexed.{table.name} (id int primary key, {definitions})")
+        made.append(f"create table indexed.{table.name} (id int, {definitions})")
         identifiers = sorted(chance.sample(range(1, ID_MAX + 1), ROWS))
         rows = ", ".join(row(table, identifier, chance) for identifier in identifiers)
         made.append(f"insert into plain.{table.name} values {rows}")
         made.append(f"insert into indexed.{table.name} select * from plain.{table.name}")
+        made.append(f"alter table indexed.{table.name} add primary key (id)")
         made.append(f"create view viewed.{table.name} as {chance.choice(_VIEWS).format(table=f'plain.{table.name}')}")
         names = [column.name for column in table.columns[1:] if column.type != "int[]"]
         for name in names:

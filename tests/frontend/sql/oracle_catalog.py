@@ -134,7 +134,7 @@ def read_catalog(connection: psycopg.Connection[Any]) -> Catalog:
             index_id=0 if primary else number,
             key=parts,
             unique=unique,
-            primary=primary,
+            holds_rows=primary,
             predicate=predicate,
             nulls_not_distinct=not_distinct,
         )

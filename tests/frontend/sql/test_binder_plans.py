@@ -66,7 +66,7 @@ def make_catalog() -> Catalog:
         index_id=0,
         key=(KeyPart(number=1),),
         unique=True,
-        primary=True,
+        holds_rows=True,
     )
     objects[24] = Index(
         oid=24,

@@ -48,7 +48,7 @@ def catalog() -> Catalog:
             index_id=number,
             key=parts,
             unique=unique,
-            primary=number == 0,
+            holds_rows=number == 0,
         )
 
     objects: dict[int, Any] = {

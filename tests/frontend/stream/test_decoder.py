@@ -146,6 +146,8 @@ delete from b where v is null
 begin; create table c (k int); insert into c values (1), (2); alter table c add primary key (k); commit
 create unique index on c ((k % 10))
 update c set k = k + 2
+begin; update c set k = 0 where k = 3; update c set k = 3 where k = 4; update c set k = 4 where k = 0; commit
+begin; insert into c values (5); cluster c using c_pkey; commit
 alter table c drop constraint c_pkey
 delete from c where k = 3
 create table d as select g from generate_series(1, 5) g

@@ -7,6 +7,7 @@ same conditions on all rows.
 
 from __future__ import annotations
 
+import json
 import os
 import random
 from collections.abc import Iterator
@@ -262,12 +263,12 @@ class _Superuser:
         self.principal = Principal(catalog, BOOTSTRAP_ROLE_OID)
 
 
-def test_what_the_view_has_forgotten(tmp_path: Path) -> None:
-    """The event log may be kept for longer than old versions of rows. Then it is still told who changed what, without the rows before."""
-    server = Server(tmp_path)
+def _forgotten(directory: Path, changes: str) -> list[tuple[Any, ...]]:
+    """(operation, key, before) of the changes to `customers`, when the view has removed all old versions."""
+    server = Server(directory)
     server.start()
     with server.connect() as connection:
-        run(connection, CHANGES)
+        run(connection, changes)
     server.stop()
     journal = Journal(server.data)
     try:
@@ -286,9 +287,36 @@ def test_what_the_view_has_forgotten(tmp_path: Path) -> None:
         )
         batches = history.batches(1, journal.log.position, is_reversed=False)
         found = [row for batch in batches for row in batch]
-        told = [(row[JournalColumn.OPERATION], row[JournalColumn.KEY], row[JournalColumn.BEFORE]) for row in found]
+        return [(row[JournalColumn.OPERATION], row[JournalColumn.KEY], row[JournalColumn.BEFORE]) for row in found]
     finally:
         journal.close()
+
+
+LATE_KEY = """
+create table customers (region text, id int, note text)
+insert into customers select 'r', g from generate_series(1, 6) g
+alter table customers add primary key (region, id)
+update customers set id = 10 where id = 1
+begin; update customers set note = 'x' where id = 3; insert into customers values ('r', 7); delete from customers where id in (2, 3, 7); commit
+begin; delete from customers where id = 4; insert into customers values ('r', 4); commit
+insert into customers values ('r', 11)
+"""
+
+
+@pytest.mark.long
+def test_deleted_rows_are_told_by_a_primary_key_that_came_after_them(tmp_path: Path) -> None:
+    """Such rows are not stored under their key, so that it is found elsewhere in the event."""
+    told = [
+        (operation, json.loads(key)["id"]) for operation, key, _ in _forgotten(tmp_path, LATE_KEY) if key is not None
+    ]
+    assert told[-7:] == [
+        ("delete", 1), ("insert", 10), ("delete", 2), ("delete", 3), ("delete", 4), ("insert", 4), ("insert", 11),
+    ]  # fmt: skip
+
+
+def test_what_the_view_has_forgotten(tmp_path: Path) -> None:
+    """The event log may be kept for longer than old versions of rows. Then it is still told who changed what, without the rows before."""
+    told = _forgotten(tmp_path, CHANGES)
     assert told[:8] == [
         ("insert", '{"id": 1}', None),
         ("insert", '{"id": 2}', None),

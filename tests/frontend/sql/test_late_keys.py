@@ -1,0 +1,89 @@
+"""A primary key that comes after the rows: the table is not written again, and a read by the key costs what it does in any other table.
+
+Method: what definitions put into their transactions, and the keys that a read asks the transaction for. What users see of it is compared with
+PostgreSQL by tests/compat/sql/late_primary_keys.sql, and by all other tests with `KEYS_BESIDE=1`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import pytest
+
+from frontend.isolation.transaction import Transaction
+from frontend.sql.executor import row_hints
+from storage import keys
+from storage.catalog import FIRST_USER_STORAGE_ID
+from tests.frontend.sql.ddl_node import Node, TestSession
+
+ROWS = 600
+FILLER = "x" * 200
+
+
+@pytest.fixture(autouse=True)
+def no_hints_yet(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(row_hints, "_room", row_hints._Room())
+
+
+def loaded(numbers: Iterable[int]) -> TestSession:
+    session = TestSession(Node())
+    session.execute("create table t (note text, id bigint)")
+    session.execute("insert into t values " + ", ".join([f"('{FILLER}', {number})" for number in numbers]))
+    return session
+
+
+def rows_written(session: TestSession, sql: str) -> tuple[int, int]:
+    """How many rows, and how many index entries, a definition writes."""
+    session.begin()
+    session.execute(sql)
+    written = [key for key in session.transaction.writes if key >= keys.prefix(FIRST_USER_STORAGE_ID, 0)]
+    session.commit()
+    rows = sum([key[4:6] == bytes(2) for key in written])
+    return rows, len(written) - rows
+
+
+def seeks(session: TestSession, numbers: Iterable[int], monkeypatch: pytest.MonkeyPatch) -> int:
+    """How many rows and entries are looked for to read these rows, one by one."""
+    asked: list[bytes] = []
+    get = Transaction.get
+    with monkeypatch.context() as patch:
+        patch.setattr(Transaction, "get", lambda self, key: (asked.append(key), get(self, key))[1])
+        listed = ", ".join(map(str, numbers))
+        assert session.execute(f"select count(note) from t where id in ({listed})") == [[str(listed.count(",") + 1)]]
+    return len([key for key in asked if key >= keys.prefix(FIRST_USER_STORAGE_ID, 0)])
+
+
+def test_the_table_is_not_written_again() -> None:
+    session = loaded(range(ROWS))
+    assert rows_written(session, "alter table t add primary key (id)") == (0, ROWS)
+    assert rows_written(session, "alter table t drop constraint t_pkey") == (0, 0)
+    assert rows_written(session, "create unique index i on t (id)") == (0, ROWS)
+    assert rows_written(session, "alter table t add primary key using index i") == (0, 0)
+    assert rows_written(session, "cluster t using i") == (ROWS, 0)
+    assert rows_written(session, "cluster t") == (0, 0)
+
+
+@pytest.mark.parametrize(
+    "sql", ["delete from t; alter table t add primary key (id)", "alter table t add primary key (id); truncate t"]
+)
+def test_an_empty_table_keeps_its_rows_under_the_key(sql: str) -> None:
+    session = loaded(range(3))
+    session.execute(sql)
+    assert rows_written(session, "insert into t values ('new', 1)") == (1, 0)
+
+
+def test_a_read_by_the_key_takes_one_seek(monkeypatch: pytest.MonkeyPatch) -> None:
+    numbers = [number * 7 % ROWS - 300 for number in range(ROWS)]
+    session = loaded(numbers)
+    session.execute("alter table t add primary key (id)")
+    assert seeks(session, numbers, monkeypatch) == ROWS + len({number >> 8 for number in numbers})
+
+
+@pytest.mark.parametrize(("apart", "blocks_max", "blocks"), [(1000, 100, row_hints.FIRST_BLOCKS + 1), (8, 5, 5)])
+def test_hints_are_bounded(apart: int, blocks_max: int, blocks: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(row_hints, "BLOCKS_MAX", blocks_max)
+    numbers = range(0, ROWS * apart, apart)
+    session = loaded(numbers)
+    session.execute("alter table t add primary key (id)")
+    seeks(session, numbers, monkeypatch)
+    assert row_hints._room._blocks_count == blocks
