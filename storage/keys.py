@@ -312,6 +312,12 @@ class KeyColumn(NamedTuple):
     nulls_first: bool = False
 
 
+_MARKED: dict[Callable[[Any], bytes], tuple[Callable[[int, int], bytes], int]] = {
+    _encode_int32: (struct.Struct(">BI").pack, 1 << 31),
+    _encode_int64: (struct.Struct(">BQ").pack, 1 << 63),
+}
+
+
 def column_encoder(column: KeyColumn) -> Callable[[Any], bytes]:
     """The encoder of one position, NULL handling and direction included."""
     encode = value_encoder(column.type)
@@ -321,6 +327,12 @@ def column_encoder(column: KeyColumn) -> Callable[[Any], bytes]:
         return lambda value: encode(value).translate(_COMPLEMENT)
     if not column.descending:
         null = b"\x01" if column.nulls_first else b"\x03"
+        # The usual columns of indexes in one call instead of two.
+        if encode is _encode_text:
+            return lambda value: null if value is None else b"\x02%b\x00" % value.encode()
+        if encode in _MARKED:
+            pack, bias = _MARKED[encode]
+            return lambda value: null if value is None else pack(2, value + bias)
         return lambda value: null if value is None else b"\x02" + encode(value)
     null = b"\x01" if column.nulls_first else b"\xff"
     return lambda value: null if value is None else (b"\x02" + encode(value)).translate(_COMPLEMENT)

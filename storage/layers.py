@@ -275,12 +275,13 @@ class Layers:
         self._moved += 1
         if not is_done:
             self._write(batch)
+            layer.moved_to = stored[length:]
             return len(self.store.layers)
         batch.delete(PUBLISHED_PREFIX + _U64.pack(layer.commit_ts))
         batch.delete_range(layer.prefix, keys.successor(layer.prefix))
         self._write(batch)
         self._moving = None
-        layer.is_moved = True
+        layer.moved_to = SENTINEL
         self.store.layers = self.store.layers[:-1]
         if not self.store.layers:
             self.store.written_beside.clear()

@@ -62,6 +62,7 @@ _ROWS = keys.prefix(0, 0)[-2:]
 """How the prefix of a table's rows ends; others are of indexes."""
 
 _END: Iterator[tuple[bytes, bytes]] = iter(())
+_NO_PAIR = b"", b""
 
 
 class DamagedView(CorruptData):
@@ -346,17 +347,18 @@ class Layer:
         commit_ts: the event's; older snapshots see nothing of the layer.
 
     Attributes:
-        is_moved: all its rows are in their place. From then on their versions may be put aside and removed, while scans from before still read here.
+        moved_to: the rows before this key are in their place. SENTINEL: all are; from then on their versions may be put aside and removed, while
+            scans from before still read here.
     """
 
-    __slots__ = ("_database", "_iterator", "commit_ts", "is_moved", "prefix")
+    __slots__ = ("_database", "_iterator", "commit_ts", "moved_to", "prefix")
 
     def __init__(self, database: Any, prefix: bytes, commit_ts: int) -> None:
         self._database = database
         self._iterator = database.iter()
         self.prefix = prefix
         self.commit_ts = commit_ts
-        self.is_moved = False
+        self.moved_to = b""
 
     def find(self, key: bytes) -> bytes | None:
         """The post-image of a key, b"" where it was deleted; None: the event has not written it."""
@@ -366,8 +368,8 @@ class Layer:
         return bytes(self._iterator.value()[:-1])
 
     def holds(self, low: bytes, high: bytes) -> bool:
-        """Whether the event has written a key with low <= key < high."""
-        return self._seek(self.prefix + low) < self.prefix + high
+        """Whether a key with low <= key < high has yet to get into its place."""
+        return self._seek(self.prefix + max(low, self.moved_to)) < self.prefix + high
 
     def _seek(self, wanted: bytes) -> bytes:
         self._iterator.seek(wanted)
@@ -691,7 +693,7 @@ class LayeredScan:
         self._reverse = reverse
         self._pairs: list[tuple[bytes, bytes]] = []  # from below, and given out up to `_place`
         self._place = 0
-        low, high = layer.prefix + low, layer.prefix + high
+        low, high = layer.prefix + max(low, layer.moved_to), layer.prefix + high
         self._end = low if reverse else high
         self._rows = database.items(backwards=reverse, from_key=high if reverse else low)
         self._key: bytes | None = b""  # the layer's next key, None behind the last one in the range
@@ -715,8 +717,14 @@ class LayeredScan:
         recent = self._recent or _NOTHING_WRITTEN
         young, older = recent.young, recent.older
         is_known = recent.known_since <= self._layer.commit_ts
+        if below.done and place == len(pairs) and self._recent is None and not reverse:
+            return self._fetch_own(limit)
+        if self._key is None and place == len(pairs):
+            found = [] if below.done else below.fetch(limit)
+            self.done = below.done
+            return found
         versions: Any = None
-        found: list[tuple[bytes, bytes]] = []
+        found = []
         for _ in range(max(limit, LAYER_STEPS)):
             if place == len(pairs) and not below.done:
                 pairs, place = below.fetch(limit), 0
@@ -743,7 +751,7 @@ class LayeredScan:
                     version = _newest(versions, self._database, key, self._snapshot)
                     if version is not None and version[0] > self._layer.commit_ts:
                         value = version[1]
-                    elif version is None and self._layer.is_moved:
+                    elif version is None and self._layer.moved_to == SENTINEL:
                         value = b""  # the row was deleted since, and its tombstone has been put aside
                 if value:
                     found.append((key, value))
@@ -752,6 +760,21 @@ class LayeredScan:
             if len(found) >= limit:
                 break
         self._pairs, self._place = pairs, place
+        return found
+
+    def _fetch_own(self, limit: int) -> list[tuple[bytes, bytes]]:
+        """The same where the layer has all further rows: a table that has just been loaded."""
+        found: list[tuple[bytes, bytes]] = []
+        key, value, length, end = self._key, self._value, len(self._layer.prefix), self._end
+        while key is not None and limit > 0:
+            if len(value) > 1:
+                found.append((key, value[:-1]))
+            limit -= 1 + len(value) // ROOM_BYTES
+            stored, value = next(self._rows, _NO_PAIR)
+            if not stored:
+                raise damage(self._database, self._layer.prefix)
+            key = stored[length:] if stored < end else None
+        self._key, self._value, self.done = key, value, key is None
         return found
 
     def fetch_rows(self, limit: int, decode: Callable[[bytes], list[Any]]) -> list[list[Any]]:

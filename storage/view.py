@@ -114,6 +114,10 @@ def _options(cache_bytes: int, write_buffer_bytes: int) -> Options:
     options.set_max_open_files(-1)  # a copy of the process (`View.prepare_copy`) opens none
     options.set_paranoid_checks(True)
     options.set_level_compaction_dynamic_level_bytes(True)
+    # Each new file has the frontier and some table, and so overlaps all between them: the next level is written anew for every four, and has to be small.
+    options.set_max_bytes_for_level_base(2 * write_buffer_bytes)
+    options.set_target_file_size_base(write_buffer_bytes // 2)
+    options.set_target_file_size_multiplier(2)
     # Where most keys have gone, as at the head of a queue, reads would pass over them until RocksDB has another reason to write the file anew.
     options.add_compact_on_deletion_collector_factory(_DELETED_WINDOW, _DELETED_WINDOW // 2, 0.5)
     options.set_compression_type(DBCompressionType.lz4())  # blocks that are not cached are read often

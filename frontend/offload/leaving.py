@@ -50,9 +50,11 @@ SHARED = (
 """Parts of file names."""
 
 UNDIVIDED = Functions()
-"""Functions elsewhere of which the same is true: they read by an iterator that all share, and somebody else would move it."""
+"""Functions elsewhere of which the same is true: they read by an iterator that all share, and somebody else would move it; or they look into a
+layer and into the place of its rows, and the rows would move in between."""
 
 UNDIVIDED.add(VersionedStore.get, VersionedStore.get_each, NearScan._first)
+UNDIVIDED.add(VersionedStore.get_version, VersionedStore.scan_apart)
 
 _is_shared: dict[str, bool] = {}
 """By file name, whether it has one of the parts in `SHARED`."""

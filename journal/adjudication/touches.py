@@ -48,10 +48,7 @@ class Touches(msgspec.Struct, gc=False, frozen=True):
     @classmethod
     def of(cls, writes: Sequence[Write]) -> Touches:
         """What these writes touch."""
-        if not writes:
-            return cls((), ())
-        keys, _, kinds = zip(*writes, strict=True)
-        return cls(keys, kinds)
+        return cls(tuple([key for key, _, _ in writes]), tuple([kind for _, _, kind in writes]))
 
 
 def strengths_of(kinds: Collection[int]) -> set[int]:
