@@ -22,6 +22,7 @@ from __future__ import annotations
 import struct
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
+from itertools import takewhile
 from pathlib import Path
 from typing import Any
 
@@ -166,6 +167,25 @@ class VersionedStore:
                 check(iterator, self.database)
             return None
         return iterator.value() or None
+
+    def get_joined(self, key: bytes, snapshot: int) -> bytes | None:
+        """As `get`, for a row that other rows lead to, and so will be asked for again: it is among those that were read lately (`storage.readcache`)."""
+        recent = self.recent
+        if self.layers or snapshot < recent.known_since or snapshot < self.settled_us:
+            return self.get(key, snapshot)
+        lately = self.cache.of(key)
+        value = lately.rows.get(key)
+        if value is None:
+            value = self.get(key, snapshot)
+            if value is not None and key not in recent.young and key not in recent.older:
+                self.cache.keep_row(lately, key, value)
+        return value
+
+    def get_known(self, keys: Sequence[bytes], snapshot: int) -> list[bytes | None]:
+        """As `get_each`, up to the first one that would have to be read."""
+        if self.layers or snapshot < self.recent.known_since or snapshot < self.settled_us:
+            return []
+        return [*takewhile(bool, map(self.cache.of(keys[0]).rows.get, keys))]
 
     def get_each(self, keys: Sequence[bytes], snapshot: int) -> list[bytes | None]:
         """As `get` for each of them, keys of one table."""

@@ -115,6 +115,14 @@ class TemporaryStore:
         table = self._tables.get(key[:_ID_BYTES])
         return table.rows.get(key) if table is not None else None
 
+    def get_joined(self, key: bytes, snapshot: int) -> bytes | None:
+        """As `get`, for a row that other rows lead to."""
+        return self._shared.get_joined(key, snapshot) if key < TEMPORARY_KEYS else self.get(key, snapshot)
+
+    def get_known(self, keys: Sequence[bytes], snapshot: int) -> list[bytes | None]:
+        """As `get_each`, as far as they are in memory."""
+        return self._shared.get_known(keys, snapshot) if keys[0] < TEMPORARY_KEYS else self.get_each(keys, snapshot)
+
     def get_each(self, keys: Sequence[bytes], snapshot: int) -> list[bytes | None]:
         """As `get` for keys of one table."""
         if keys and keys[0] < TEMPORARY_KEYS:

@@ -239,6 +239,12 @@ class Transaction:
                 self._remember_stretches()
         return self._get_stored(key, self.snapshot)
 
+    def get_joined(self, key: bytes) -> bytes | None:
+        """As `get`, for a row that other rows lead to: it stays in memory for the next time."""
+        if self.serializable or key in self.writes:
+            return self.get(key)
+        return self.store.get_joined(key, self.snapshot)
+
     def get_each(self, keys: Sequence[bytes], at_once: int = 0) -> Iterable[bytes | None]:
         """As `get` for each of them, keys of one table.
 
@@ -252,8 +258,10 @@ class Transaction:
         if not at_once or len(keys) <= at_once:
             found = read(keys, snapshot)
         else:
-            groups = [keys[place : place + at_once] for place in range(0, len(keys), at_once)]
-            found = chain.from_iterable(read(group, snapshot) for group in groups)
+            found = known = self.store.get_known(keys, snapshot)
+            if len(known) < len(keys):
+                places = range(len(known), len(keys), at_once)
+                found = chain(known, chain.from_iterable(read(keys[at : at + at_once], snapshot) for at in places))
         return written_over(self.writes, keys, found) if self.writes else found
 
     def find(self, key: bytes) -> bytes | None:

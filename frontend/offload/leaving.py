@@ -54,7 +54,9 @@ UNDIVIDED = Functions()
 layer and into the place of its rows, and the rows would move in between."""
 
 UNDIVIDED.add(VersionedStore.get, VersionedStore.get_each, NearScan._first)
-UNDIVIDED.add(VersionedStore.get_version, VersionedStore.scan_apart)
+UNDIVIDED.add(
+    VersionedStore.get_joined, VersionedStore.get_known, VersionedStore.get_version, VersionedStore.scan_apart
+)
 
 _is_shared: dict[str, bool] = {}
 """By file name, whether it has one of the parts in `SHARED`."""

@@ -224,6 +224,11 @@ def _ends(offset: str) -> tuple[bytes, ...]:
     return tuple([f"{text}{offset}".encode() for text in (*_SECOND_TEXTS, "")])
 
 
+_SECONDS_TO_POINT = [b":%02d." % second for second in range(60)]
+_THREE_DIGITS = [b"%03d" % number for number in range(1000)]
+_LAST_DIGITS = [digits.rstrip(b"0") for digits in _THREE_DIGITS]
+
+
 def _iso_text_encoder(zone: Zone | None) -> Encoder:
     """Timestamps in ISO style, put together from parts that are known: day, minute, second with the zone's offset. HOT."""
     days: dict[int, bytes] = {}  # of the years 1 to 9999
@@ -250,7 +255,9 @@ def _iso_text_encoder(zone: Zone | None) -> Encoder:
             date = days[day] = f"{text} ".encode()
         second, fraction = divmod(time, MICROSECONDS_PER_SECOND)
         if fraction:
-            return date + minutes[second // 60] + (b":%02d.%06d" % (second % 60, fraction)).rstrip(b"0") + ending[-1]
+            milli, micro = divmod(fraction, 1000)
+            digits = _THREE_DIGITS[milli] + _LAST_DIGITS[micro] if micro else _LAST_DIGITS[milli]
+            return b"".join((date, minutes[second // 60], _SECONDS_TO_POINT[second % 60], digits, ending[-1]))
         return date + minutes[second // 60] + ending[second % 60]
 
     return encode

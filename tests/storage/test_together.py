@@ -118,8 +118,13 @@ class History:
         if what == "points":
             place = chance.choice(PLACES)
             wanted = chance.sample([key for key in KEYS if key.startswith(place)], 6)
-            assert store.get_each(wanted, snapshot) == [rows.get(key) for key in wanted]
-            assert [store.get(key, snapshot) for key in wanted] == [rows.get(key) for key in wanted]
+            expected = [rows.get(key) for key in wanted]
+            known = store.get_known(wanted, snapshot)
+            assert known == expected[: len(known)]
+            if chance.random() < 0.5:
+                assert store.get_each(wanted, snapshot) == expected
+            for get in (store.get, store.get_joined):
+                assert [get(key, snapshot) for key in wanted] == expected
         elif what == "columns":
             low, places = chance.choice(TABLES), chance.choice([(0,), (1,), (0, 1)])
             table = store.scan_columns(low, keys.successor(low), snapshot, places, [None, None])

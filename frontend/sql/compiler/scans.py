@@ -9,7 +9,7 @@ from __future__ import annotations
 from decimal import Decimal
 from typing import Any
 
-from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline
+from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline, references
 from frontend.sql.compiler.source import Binding, Scope
 from frontend.sql.executor import inverted, operators, ranges, row_hints, spilling
 from frontend.sql.executor.stored_numbers import stored_numbers
@@ -378,6 +378,15 @@ def _found(reader: _Reader, path: AccessPath, scope: Scope, names: list[str], po
         _range(reader, path, scope, names)
 
 
+def _is_joined(path: AccessPath) -> bool:
+    """Whether other rows or a list say which ones are read. A single row by a parameter is any of millions, and not worth keeping."""
+    return path.many is not None or path.many_array is not None or bool(references(path.equals))
+
+
+def _getter(path: AccessPath) -> str:
+    return "get_joined" if _is_joined(path) else "get"
+
+
 def _row_point(reader: _Reader, path: AccessPath, scope: Scope, names: list[str]) -> None:
     function, module = reader.function, reader.module
     packer = ranges.integer_packer(reader.table.storage, path.key[0]) if len(path.key) == 1 else None
@@ -391,7 +400,7 @@ def _row_point(reader: _Reader, path: AccessPath, scope: Scope, names: list[str]
     if reader.with_key:
         function.line(f"{reader.key} = {key}")
         key = reader.key
-    function.line(f"{value} = {reader.reads}.get({key})")
+    function.line(f"{value} = {reader.reads}.{_getter(path)}({key})")
     with function.block(f"if {value} is not None:"):
         reader.decode_value(value)
         reader.emit(scope)
@@ -405,7 +414,8 @@ def _has_hints(path: AccessPath) -> bool:
 def _hinted_point(reader: _Reader, path: AccessPath, scope: Scope, number: str) -> None:
     function, module = reader.function, reader.module
     assert path.index is not None
-    find = row_hints.row_finder(reader.table, path.index, path.key[0], module.names[reader.decode])
+    decode = module.names[reader.decode]
+    find = row_hints.row_finder(reader.table, path.index, path.key[0], decode, is_joined=_is_joined(path))
     found = module.fresh("f")
     function.line(f"{found} = {module.bind(find, 'find_row')}({reader.reads}, {number})")
     with function.block(f"if {found} is not None:"):
@@ -417,15 +427,15 @@ def _entry_point(reader: _Reader, path: AccessPath, scope: Scope, names: list[st
     function, module = reader.function, reader.module
     assert path.index is not None
     maker = ranges.key_maker(prefix(reader.table.storage, path.index.index_id), path.key)
-    entry, value = module.fresh("e"), module.fresh("v")
-    function.line(f"{entry} = {reader.reads}.get({module.bind(maker, 'make_key')}({', '.join(names)}))")
+    entry, value, get = module.fresh("e"), module.fresh("v"), _getter(path)
+    function.line(f"{entry} = {reader.reads}.{get}({module.bind(maker, 'make_key')}({', '.join(names)}))")
     with function.block(f"if {entry} is not None:"):
         rows = module.bind(prefix(reader.table.storage, 0), "rows_at")
         function.line(f"{reader.key} = {rows} + {entry}")
         if not reader.with_row:
             reader.emit(scope)
             return
-        function.line(f"{value} = {reader.reads}.get({reader.key})")
+        function.line(f"{value} = {reader.reads}.{get}({reader.key})")
         with function.block(f"if {value} is not None:"):
             reader.decode_value(value)
             reader.emit(scope)

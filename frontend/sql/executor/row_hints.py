@@ -90,12 +90,15 @@ class _Room:
 _room = _Room()
 
 
-def row_finder(table: Table, index: Index, column: keys.KeyColumn, decode: Callable[[bytes], Row]) -> Finder:
+def row_finder(
+    table: Table, index: Index, column: keys.KeyColumn, decode: Callable[[bytes], Row], *, is_joined: bool
+) -> Finder:
     """What finds rows by a primary key of one integer that is beside them.
 
     Args:
         column: how the index has that integer.
         decode: makes a list of a stored row.
+        is_joined: other rows lead to them (`Transaction.get_joined`).
     """
     storage, place = table.storage, index.key[0].number - 1
     entries_at, rows_at = keys.prefix(storage, index.index_id), keys.prefix(storage, 0)
@@ -108,7 +111,7 @@ def row_finder(table: Table, index: Index, column: keys.KeyColumn, decode: Calla
         # A wrong hint would count as a read, and a serializable transaction could lose because of it.
         if block is not None and (row_id := block[number & 255]) and not transaction.serializable:
             key = _row_key(storage, 0, row_id)
-            value = transaction.get(key)
+            value = transaction.get_joined(key) if is_joined else transaction.get(key)
             if value is not None:
                 row = decode(value)
                 if len(row) > place and row[place] == number:

@@ -94,6 +94,8 @@ class ExecutionState:
     def keep(self, slot: int, count: int, newest: Any, hashed: bool = False) -> bool:
         """Account for a collection (identified by `slot`) that has now `count` elements like `newest` in memory; whether that is too much."""
         before, used = self._kept.get(slot, _NOTHING)
+        if count == before:
+            return False
         if count < before:  # it has begun anew
             before = used = 0
         used += (count - before) * (ELEMENT_BYTES + size_of(newest))

@@ -108,6 +108,8 @@ class Reads:
             return get_each(store, keys, snapshot)
 
         patch.setattr(Transaction, "get", counted_get)
+        patch.setattr(Transaction, "get_joined", counted_get)
+        patch.setattr(mvcc.VersionedStore, "get_known", lambda *_: [])  # as if nothing were in memory
         patch.setattr(mvcc.VersionedStore, "get_each", counted_get_each)
         for kind in (mvcc.NearScan, mvcc.Scan, mvcc.ReverseScan):
             fetch, fetch_rows = kind.fetch, kind.fetch_rows

@@ -47,7 +47,8 @@ def seeks(session: TestSession, numbers: Iterable[int], monkeypatch: pytest.Monk
     asked: list[bytes] = []
     get = Transaction.get
     with monkeypatch.context() as patch:
-        patch.setattr(Transaction, "get", lambda self, key: (asked.append(key), get(self, key))[1])
+        for name in ("get", "get_joined"):
+            patch.setattr(Transaction, name, lambda self, key: (asked.append(key), get(self, key))[1])
         listed = ", ".join(map(str, numbers))
         assert session.execute(f"select count(note) from t where id in ({listed})") == [[str(listed.count(",") + 1)]]
     return len([key for key in asked if key >= keys.prefix(FIRST_USER_STORAGE_ID, 0)])
