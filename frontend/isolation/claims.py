@@ -89,6 +89,13 @@ class KeyIsBusy(Exception):
         self.then: list[tuple[Claimed, int]] = []
 
 
+class WritesTooMuch(KeyIsBusy):
+    """Raised in a copy of the node, which cannot keep writes on disk. The statement is undone and runs again like one that has waited, but in the node."""
+
+    def __init__(self) -> None:
+        super().__init__(b"", LOOK)
+
+
 class Waiter:
     """One transaction in line for one key."""
 

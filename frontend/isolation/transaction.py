@@ -145,6 +145,7 @@ class Transaction:
         claims: the node's; None: there are no others. `claimed`, `waiter`: see `frontend.isolation.claims.Claimant`.
         table_locks: of LOCK TABLE, by the table's OID; None: it has never locked one.
         told: the client has rows of the statement already, so that it cannot run again.
+        stays_in_node: the running statement writes more than a copy of the node may keep.
         proposed: its fate is the journal's.
         unread: takes writes that nobody reads before COMMIT; None: the transaction may go on after the running statement.
     """
@@ -152,7 +153,7 @@ class Transaction:
     __slots__ = (
         "_bytes_before", "_dependencies_before", "_get_stored", "_has_marks", "_marked", "_next_id", "_notified", "_notified_bytes", "_ordered", "_several_ids", "_statement_mark", "_txid", "_undo", "_unread_mark",
         "_unsorted", "bytes", "bytes_max", "catalog_changes", "claimed", "claims", "dependencies", "locks", "movable", "next_row_id", "overflow", "patient",
-        "proposed", "ranges", "read_only", "reads", "serializable", "snapshot", "store", "table_locks", "told", "unread", "waiter", "writes",
+        "proposed", "ranges", "read_only", "reads", "serializable", "snapshot", "stays_in_node", "store", "table_locks", "told", "unread", "waiter", "writes",
     )  # fmt: skip
 
     def __init__(
@@ -184,7 +185,7 @@ class Transaction:
         self.patient = movable and claims is not None
         self.claimed: list[Claimed] = []
         self.waiter: Waiter | None = None
-        self.told = False
+        self.told = self.stays_in_node = False
         self.bytes_max = bytes_max
         self.overflow = overflow
         self.writes: MutableMapping[bytes, Write] = {}

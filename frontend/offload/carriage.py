@@ -13,6 +13,8 @@ What crosses the border: what `work` sends to the client, its return value or er
 (`changes.py`). Everything else that it does must be local to the process, or is asked of the node (`inside.py`). Work that cannot
 keep to this (DDL, SET, transaction control) is not `carried`, and runs in slices in the node.
 
+One thing does begin again. Only the node can keep writes on disk, so a copy gives up a statement that writes more than a transaction keeps in memory
+(`WritesTooMuch`). It runs in the node then, as CREATE TABLE AS does.
 """
 
 from __future__ import annotations
@@ -52,14 +54,15 @@ def carried(session: CarriedSession, work: Work, *, at_once: bool = False) -> Wo
         at_once: it is known to be heavy, and nothing of it runs here. It waits until a copy may be made.
     """
     copies = session.copies
-    if not copies.enabled:
+    transaction = session.block.transaction
+    if not copies.enabled or (not at_once and transaction is not None and transaction.stays_in_node):
         return (yield from work)
     carriage = Carriage(session)
     copy: Followed | None = None
     if at_once or copies.always:
         yield from copies.admission(session.tasks)
         copy = copies.fork(session)
-        copies.go_on_inside(work)
+        copies.go_on_inside(work, may_return=not at_once)
     worked = 0.0
     thrown: BaseException | None = None
     while copy is None:

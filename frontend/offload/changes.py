@@ -30,6 +30,9 @@ if TYPE_CHECKING:
 PACKET_WRITES = 500
 """So many writes are taken in at once: less than a millisecond."""
 
+_WRITE_BYTES = 200
+"""What Python takes for a write, beside its key and its value."""
+
 _PLAIN = ("snapshot", "bytes", "_txid", "dependencies", "catalog_changes", "told")
 """Attributes of a transaction that are small, and sent as they are."""
 
@@ -95,12 +98,23 @@ class Before:
             if isinstance(transaction.writes, SpilledWrites):
                 transaction.writes.become_copy()
             self._writes = dict(in_memory(transaction.writes))
+            self._bytes = transaction.bytes
             self._locks = dict(transaction.locks)
             # The last one may have been noted, and not yet claimed: `Transaction.put` may be left in between.
             self._claimed_count = max(len(transaction.claimed) - 1, 0)
             self._undo_count = len(transaction._undo or ())
             for name in _READ:
                 setattr(transaction, name, [])
+
+    def writes_too_much(self) -> bool:
+        """Whether the statement has written more rows since than a transaction keeps in memory, and can still run again. A few large values stay
+        here: the node must not make them."""
+        transaction = self._transaction
+        if transaction is None or transaction.overflow is None or transaction.told:
+            return False
+        count = len(in_memory(transaction.writes)) - len(self._writes)
+        size = transaction.bytes - self._bytes + count * _WRITE_BYTES
+        return count > PACKET_WRITES and size > transaction.overflow.memory_bytes_max
 
     def claims(self) -> Iterator[list[tuple[Claimed, int]]]:
         """What was claimed since, in order and in pieces, with the strengths of now."""

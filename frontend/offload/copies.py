@@ -229,10 +229,10 @@ class Copies:
             os.kill(process, signal.SIGKILL)
             os.waitpid(process, 0)
 
-    def go_on_inside(self, work: Work, signal: Any = None) -> None:
-        """In a copy: drive the work to its end there, and never return. In the node: nothing."""
+    def go_on_inside(self, work: Work, signal: Any = None, *, may_return: bool = True) -> None:
+        """In a copy: drive the work to its end there (`Inside.run`), and never return. In the node: nothing."""
         if self.inside is not None:
-            self.inside.run(work, signal)
+            self.inside.run(work, signal, may_return=may_return)
 
     def end_inside(self, end: BaseException) -> None:
         """In a copy: tell how the work has ended, and never return. In the node: nothing."""

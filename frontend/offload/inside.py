@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, cast
 
 from frontend import heavy
 from frontend.errors import SqlError
-from frontend.isolation.claims import KeyIsBusy
+from frontend.isolation.claims import KeyIsBusy, WritesTooMuch
 from frontend.offload import packets
 from frontend.offload.changes import Before
 from frontend.offload.tasks import TICK, WRITABLE
@@ -204,10 +204,16 @@ class Inside:
 
     # ── the work ───────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def run(self, work: Work, signal: Any = None) -> NoReturn:
-        """Drive the work to its end, having got `signal` from it."""
+    def run(self, work: Work, signal: Any, *, may_return: bool) -> NoReturn:
+        """Drive the work to its end, having got `signal` from it.
+
+        Args:
+            may_return: it may begin again in the node, should it write much.
+        """
         try:
             while True:
+                if may_return and self._before.writes_too_much():
+                    raise WritesTooMuch
                 if isinstance(signal, Sleep):
                     self.ask("sleep", signal.seconds)
                 elif signal is not None and signal is not TICK and signal is not WRITABLE:
@@ -248,7 +254,8 @@ class Inside:
             packets.send(self._node, packets.RESULT, (self._before.rest(self._session), end.value))
             return
         if isinstance(end, KeyIsBusy):  # the node waits for it, and runs the statement again
-            self._tell_claims()
+            if not isinstance(end, WritesTooMuch):
+                self._tell_claims()
             packets.send(self._node, packets.FAILURE, packets.describe_error(end))
             return
         if isinstance(end, DamagedView) and end.is_proven:

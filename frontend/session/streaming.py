@@ -42,6 +42,8 @@ def stream(
                 _send(client, held, planned.description(formats))
             count += len(batch)
             if held is None:
+                if planned.writes:
+                    state.transaction.told = True
                 yield from replies.send_rows(encode, batch)
             else:
                 yield from held.add(encode, batch)

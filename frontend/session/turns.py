@@ -21,7 +21,7 @@ from time import perf_counter
 from typing import TYPE_CHECKING, Any
 
 from frontend.errors import SqlError
-from frontend.isolation.claims import UPDATE, Claimed, KeyIsBusy
+from frontend.isolation.claims import UPDATE, Claimed, KeyIsBusy, WritesTooMuch
 from frontend.offload.tasks import PARK, TICK, Signal
 from frontend.sql.executor.state import Sleep
 from storage.catalog import is_temporary
@@ -68,6 +68,8 @@ class Turns:
         """
         self._block.look_again()
         self._block.begin_statement()
+        if self._block.transaction is not None:
+            self._block.transaction.stays_in_node = False
         began = perf_counter()
         while True:
             try:
@@ -142,8 +144,11 @@ class Turns:
                 detail="Another transaction has a row that this statement needs, and part of its result has been sent already.",
             )
         block.undo_statement()
-        self._waited_for.append(busy.key)
-        yield from self.wait(busy)
+        if isinstance(busy, WritesTooMuch):
+            transaction.stays_in_node = True
+        else:
+            self._waited_for.append(busy.key)
+            yield from self.wait(busy)
         for place, (key, strength) in enumerate(busy.then):
             if not place % CLAIMED_AT_ONCE:
                 yield TICK

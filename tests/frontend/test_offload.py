@@ -461,3 +461,22 @@ def test_a_copy_that_cannot_read_is_made_again(monkeypatch: pytest.MonkeyPatch) 
     assert os.waitpid(process, 0) == (process, 0)
     way.close()
     assert (view.forks, copies.hung) == (3, 2)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("begin", ["begin", "begin isolation level repeatable read"])
+def test_a_statement_writes_more_than_a_copy_may_keep(begin: str) -> None:
+    """It begins again in the node: once, and without what the copy has written."""
+    settings = {"copy_bytes_max": str(32 << 20), "transaction_memory_bytes": str(1 << 20)}
+    with Server(slice_ms_max="0", **settings) as node, node.connect() as connection:
+        connection.execute("create table t (a int primary key, b text)")
+        connection.execute(begin)
+        connection.execute("insert into t values (0, 'before')")
+        made = metric(node, "boreal_copies_made_total")
+        connection.execute("insert into t select i, repeat('x', 4000) from generate_series(1, 20000) i")
+        assert metric(node, "boreal_copies_made_total") == made + 1
+        returned = connection.execute("update t set b = 'y' where a < 2000 returning a").fetchall()
+        assert sorted(returned) == [(number,) for number in range(2000)]
+        assert metric(node, "boreal_copies_made_total") == made + 2
+        connection.execute("commit")
+        assert connection.execute("select count(*), sum(length(b)) from t").fetchall() == [(20001, 2000 + 18001 * 4000)]
