@@ -109,7 +109,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         busy_poll_us: how long the node looks for a client's next message before it sleeps; 0 sleeps at once.
         journal_segment_bytes: size of a file of the Raft log, which is compacted beyond two of them; files of the event log are
             twice as large. Space is taken file by file, so small ones suit small disks.
-        journal_compressed: what large transactions write takes a fifth of the space in the event log. Releases before this one cannot read it: there
+        journal_compressed: what large transactions write takes a fifth of the space in the event log. Builds from before 20 December 2026 cannot read it: there
             is no way back to them for a node that has had this on.
         drain_seconds: how long SIGTERM lets transactions finish.
         idle_exit_seconds: the node ends when it has had no client for so long; for gateways, which systemd starts again with the next one.
@@ -175,7 +175,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     slice_ms_max: Annotated[float, Meta(ge=0, le=1000)] = 12.0
     busy_poll_us: Annotated[int, Meta(ge=0, le=10_000)] = 50
     journal_segment_bytes: Annotated[int, Meta(ge=64 << 10, le=1 << 30)] = 32 << 20
-    journal_compressed: bool = False
+    journal_compressed: bool = True
     drain_seconds: Annotated[float, Meta(ge=0)] = 10.0
     idle_exit_seconds: Annotated[float, Meta(ge=0)] = 0.0
     log_level: Literal["debug", "info", "warning", "error"] = "info"

@@ -195,7 +195,7 @@ def test_flipped_bit_in_the_event_log(server: Server, place: str) -> None:
     path = newest(server.data / "journal/events", "events-*.log")
     found = records(path)
     record = {"middle": found[len(found) // 2], "last": found[-1]}[place]
-    flip(path, record.offset + HEADER_BYTES + len(record.payload) // 2)
+    flip(path, (record.offset + HEADER_BYTES + record.end) // 2)  # the payload may be compressed
     refuses_to_start(server, str(path), f"offset {record.offset}")
     report = server.verify()
     assert report["ok"] is False

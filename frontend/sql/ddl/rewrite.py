@@ -8,7 +8,7 @@ other direction a transaction that planned with the old definition depends on it
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator, Iterator, Sequence
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
@@ -67,6 +67,11 @@ class RowSink:
         """Store one row, by attribute number."""
         self._writer.insert(self._environment.transaction, row, self._environment.context)
         self.count += 1
+
+    def insert_many(self, rows: Sequence[Sequence[Any]]) -> None:
+        """The same for some hundred, where nobody asks which of them is at fault."""
+        environment = self._environment
+        self.count += self._writer.insert_many(environment.transaction, [*map(list, rows)], environment.context)
 
 
 def _stored_rows(environment: DdlEnvironment, table: Table) -> Iterator[list[tuple[bytes, bytes]]]:

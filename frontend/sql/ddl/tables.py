@@ -347,7 +347,6 @@ def _create_table_as(
         return "CREATE TABLE AS"
     sink = RowSink(environment, table)
     for batch in run.batches:
-        for row in batch:
-            sink.insert(list(row))
+        sink.insert_many(list(batch))
         yield []
     return f"SELECT {sink.count}"
