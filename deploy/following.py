@@ -23,7 +23,7 @@ from journal.feeds.base import RECEIVED_FILES_NAME, RECEIVED_NAME, read_received
 from journal.log.eventsegments import begin_log
 from journal.runtime.replica import Replica
 from storage.base import restore, synchronize_directory
-from storage.mvcc import DamagedView
+from storage.versions import DamagedView
 from storage.view import View
 
 logger = logging.getLogger(__name__)

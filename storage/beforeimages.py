@@ -13,7 +13,7 @@ from __future__ import annotations
 from typing import Any
 
 from journal.event import Event
-from storage.mvcc import check, inverted
+from storage.versions import check, inverted
 from storage.view import View
 
 KEYS_MAX = 10_000

@@ -43,7 +43,7 @@ class EntryScan:
         self.done = low >= high
 
     def fetch(self, limit: int) -> list[tuple[bytes, bytes]]:
-        """As `storage.mvcc.Scan.fetch`."""
+        """As `storage.scans.Scan.fetch`."""
         if self.done:
             return []
         limit = min(limit, PAGE_ROWS)
@@ -63,7 +63,7 @@ class EntryScan:
         return self._read(self._rest, limit)
 
     def fetch_rows(self, limit: int, decode: Callable[[bytes], list[Any]]) -> list[list[Any]]:
-        """As `storage.mvcc.Scan.fetch_rows`."""
+        """As `storage.scans.Scan.fetch_rows`."""
         return [decode(value) for _, value in self.fetch(limit)]
 
     def _read(self, rest: Scan, limit: int) -> list[tuple[bytes, bytes]]:

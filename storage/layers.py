@@ -39,8 +39,10 @@ from journal.event import Event, Write, WriteKind
 from journal.pieces import Joiner
 from storage import keys
 from storage.catalog import CATALOG_STORAGE_ID, FIRST_USER_STORAGE_ID
-from storage.mvcc import FOUNDED, SENTINEL, Layer, VersionedStore, damage, failure, inverted, key_of
+from storage.mvcc import VersionedStore
 from storage.rowcounts import tally_of
+from storage.scans import Layer
+from storage.versions import FOUNDED, SENTINEL, damage, failure, inverted, key_of
 
 QUEUE_PREFIX = keys.prefix(0, 1)
 LAYERS_PREFIX = keys.prefix(0, 4)

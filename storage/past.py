@@ -5,7 +5,7 @@
 
 An old version is kept for the retention, a day and longer, for whoever asks how things were (AS OF, change streams). If it stayed beside the row,
 every read of the present would pass over it: a queue with one job left would be read as slowly as all jobs that ever were in it. So it is put aside as
-soon as no open transaction needs it. Reads at a snapshot from before then look into both places (`storage.mvcc.PastScan`).
+soon as no open transaction needs it. Reads at a snapshot from before then look into both places (`storage.scans.PastScan`).
 
 The queue of garbage says what was superseded when. It is gone through twice: here, some seconds behind the present, and by `View.collect`, the retention
 behind it. `record`, the last of its records that was settled, is stored together with what was moved, so that a version is in one place at any time.
@@ -25,7 +25,7 @@ from rocksdict import WriteBatch
 from storage import keys
 from storage.catalog import FIRST_USER_STORAGE_ID
 from storage.layers import QUEUE_PREFIX
-from storage.mvcc import PAST_PREFIX, VERSION_LENGTH, check, damage, inverted
+from storage.versions import PAST_PREFIX, VERSION_LENGTH, check, damage, inverted
 
 RECORD_KEY = keys.prefix(0, 6)
 

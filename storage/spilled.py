@@ -27,7 +27,7 @@ from weakref import WeakValueDictionary
 
 from rocksdict import DBCompressionType, Options, Rdict, WriteBatch, WriteOptions
 
-from storage.mvcc import ROOM_BYTES
+from storage.scans import ROOM_BYTES
 
 Write = tuple[bytes, int]
 """Post-image (b"" deletes), and the number of its WriteKind."""
@@ -97,7 +97,7 @@ class Spilling(Protocol):
 
 
 class Readable(Protocol):
-    """What hands out pairs in chunks, as `storage.mvcc.Scan`."""
+    """What hands out pairs in chunks, as `storage.scans.Scan`."""
 
     done: bool
 

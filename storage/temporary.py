@@ -22,7 +22,8 @@ from sortedcontainers import SortedList
 
 from storage.columns import ColumnScan, RowScan
 from storage.keys import FIRST_TEMPORARY_STORAGE_ID, TEMPORARY_KEYS, prefix, successor
-from storage.mvcc import ROOM_BYTES, StoredScan, VersionedStore
+from storage.mvcc import StoredScan, VersionedStore
+from storage.scans import ROOM_BYTES
 
 FROZEN = 2
 """What xmin shows of a temporary table's row: PostgreSQL's number for what everybody sees."""
@@ -50,7 +51,7 @@ class TemporaryRows:
 
 
 class TemporaryScan:
-    """A scan of one temporary table's keys in a range, with the methods of `storage.mvcc.Scan`."""
+    """A scan of one temporary table's keys in a range, with the methods of `storage.scans.Scan`."""
 
     __slots__ = ("_high", "_is_after", "_low", "_reverse", "_rows", "done")
 

@@ -58,8 +58,9 @@ from storage.catalogs import Catalogs, CurrentCatalog, first_catalogs
 from storage.columns import ReadAhead
 from storage.history import PastCatalogs
 from storage.layers import QUEUE_PREFIX, SUPERSEDING, Layers
-from storage.mvcc import FOUNDED, PAST_PREFIX, SENTINEL, VersionedStore, damage, failure, inverted, timestamp_of
+from storage.mvcc import VersionedStore
 from storage.rowcounts import COUNTS_PREFIX, RowCount, RowCounts, RowWrites, record_key
+from storage.versions import FOUNDED, PAST_PREFIX, SENTINEL, damage, failure, inverted, timestamp_of
 
 FORMAT = "boreal view 2"
 _FORMATS_READ = (FORMAT, "boreal view 1")  # the first one had no past
@@ -260,7 +261,7 @@ class View:
             raise failure(self.path, error) from error
 
     def _put_sentinel(self) -> None:
-        """Make sure of the last key (see storage.mvcc). A crash may have lost it with the memtable that held it."""
+        """Make sure of the last key (see storage.versions). A crash may have lost it with the memtable that held it."""
         if self.written_database().get(SENTINEL) is None:
             batch = WriteBatch(raw_mode=True)
             batch.put(SENTINEL, b"end")

@@ -34,7 +34,7 @@ from frontend.offload.tasks import TICK, WRITABLE
 from frontend.sql.ddl.sequences import Used
 from frontend.sql.executor.state import Sleep
 from journal.errors import BorealError
-from storage.mvcc import DamagedView
+from storage.versions import DamagedView
 
 if TYPE_CHECKING:
     from frontend.offload.leaving import Work

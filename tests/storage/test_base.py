@@ -14,7 +14,7 @@ import pytest
 from journal.event import Event, WriteKind
 from storage import keys
 from storage.base import advance, open_base, renew, restore
-from storage.mvcc import DamagedView
+from storage.versions import DamagedView
 from storage.view import View, apply_all, compare, replay
 from tests.storage.test_view import KEYS, catalog_event, event, table_record
 

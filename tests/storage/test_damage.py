@@ -15,7 +15,7 @@ import pytest
 
 from journal.event import Event, WriteKind
 from storage import keys
-from storage.mvcc import DamagedView
+from storage.versions import DamagedView
 from storage.view import View
 
 ROWS = 20_000

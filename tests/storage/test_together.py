@@ -18,7 +18,7 @@ from typing import Any
 import pytest
 
 from journal.event import Event, Write, WriteKind
-from storage import columns, entries, fronts, keys, layers, mvcc, readcache, recent
+from storage import columns, entries, fronts, keys, layers, mvcc, readcache, recent, scans
 from storage.rows import decode_stored, encode_row
 from storage.view import View
 from tests.soak import SOAK
@@ -32,7 +32,7 @@ KEYS = [group + bytes([number]) for group in GROUPS for number in range(5)]
 TINY = (
     (recent, "KEYS_MAX", 4), (recent, "EVENT_WRITES_MAX", 5), (readcache, "EVENT_WRITES_MAX", 5), (fronts, "EVENT_WRITES_MAX", 12),
     (fronts, "DELETED_MIN", 1), (fronts, "STARTS_MAX", 3), (columns, "PAGE_ROWS", 2), (entries, "PAGE_ROWS", 2), (layers, "ROWS_PER_STEP", 2),
-    (mvcc, "NEAR_ROWS", 1), (mvcc, "SKIP_LIMIT", 2), (mvcc, "TOMBSTONE_LIMIT", 2), (mvcc, "LAYER_STEPS", 2),
+    (mvcc, "NEAR_ROWS", 1), (scans, "SKIP_LIMIT", 2), (scans, "TOMBSTONE_LIMIT", 2), (scans, "LAYER_STEPS", 2),
 )  # fmt: skip
 
 

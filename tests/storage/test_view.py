@@ -21,7 +21,8 @@ from journal.errors import CorruptData
 from journal.event import Event, WriteKind
 from storage import keys
 from storage.catalog import PUBLIC_OID, Catalog, Column, Index, KeyPart, Table, encode_object
-from storage.mvcc import VersionedStore, inverted
+from storage.mvcc import VersionedStore
+from storage.versions import inverted
 from storage.view import CATALOG_PREFIX, META_KEY, View, compare, replay
 
 PREFIX = keys.prefix(1000, 0)

@@ -21,7 +21,7 @@ from frontend.isolation.transaction import Transaction
 from frontend.sql.planner.statistics import ANALYZED_ROWS_MIN
 from loadtest.application_queries import QUERIES, Query, Value
 from loadtest.shop import INDEXES, SCHEMA, TABLES, Shop, load
-from storage import mvcc
+from storage import mvcc, scans
 from storage.catalog import Table
 from tests.frontend.sql.engine import Engine
 from tests.frontend.sql.oracle_catalog import read_catalog
@@ -111,7 +111,7 @@ class Reads:
         patch.setattr(Transaction, "get_joined", counted_get)
         patch.setattr(mvcc.VersionedStore, "get_known", lambda *_: [])  # as if nothing were in memory
         patch.setattr(mvcc.VersionedStore, "get_each", counted_get_each)
-        for kind in (mvcc.NearScan, mvcc.Scan, mvcc.ReverseScan):
+        for kind in (mvcc.NearScan, scans.Scan, scans.ReverseScan):
             fetch, fetch_rows = kind.fetch, kind.fetch_rows
             patch.setattr(kind, "fetch", self._counted(fetch))
             patch.setattr(kind, "fetch_rows", self._counted(fetch_rows))
