@@ -46,6 +46,9 @@ FORMAT_VERSION = 1
 RELATION_BYTES = 4
 """Length of the relation prefix of every key, the unit of adjudication for bulk transactions."""
 
+FIRST_TABLE = (1000).to_bytes(RELATION_BYTES)
+"""Relations before it are the system's, such as the catalog. All transactions share them, so that bulk ones are judged by their keys there."""
+
 
 class WriteKind(enum.IntEnum):
     """What a write means to the adjudicator (architecture §3). Hot code passes plain ints."""
@@ -122,7 +125,8 @@ class Fragment(msgspec.Struct, array_like=True, gc=False):
         writes_count: writes in `packed`.
         keys_count: those of them, and locks, that the adjudicator checks.
         relations: what a bulk transaction is judged by: (relation prefix of 4 bytes, the strongest `LockStrength`
-            that the fragment's writes and locks ask of any key in it).
+            that the fragment's writes and locks ask of any key in it). Whole keys in place of prefixes are all that the
+            transaction touches of their relation.
         packed: msgpack of list[Write], decoded with `decode_writes`; passed on unchanged to log and views.
         locks: further locks.
     """
@@ -282,6 +286,9 @@ _FRAGMENT_HEADER = bytes([EntryKind.FRAGMENT, FORMAT_VERSION])
 _PIECE_VERSION = 2
 """Of a fragment that ends with a piece: a build that does not know pieces would judge its transaction otherwise than the others."""
 _PIECE_HEADER = bytes([EntryKind.FRAGMENT, _PIECE_VERSION])
+_KEYS_VERSION = 3
+"""Of a fragment that has whole keys among its relations, for the same reason."""
+_KEYS_HEADER = bytes([EntryKind.FRAGMENT, _KEYS_VERSION])
 _PIECE_END = bytes([WriteKind.PIECE])
 
 _encoder = msgspec.msgpack.Encoder()
@@ -321,6 +328,8 @@ def encode_block(
 def encode_fragment(fragment: Fragment) -> bytes:
     """A Raft entry that holds one fragment."""
     buffer = bytearray(_PIECE_HEADER if ends_with_piece(fragment.packed) else _FRAGMENT_HEADER)
+    if any(len(prefix) > RELATION_BYTES for prefix, _ in fragment.relations):
+        buffer[:] = _KEYS_HEADER
     _encode_into(fragment, buffer, ENTRY_HEADER_BYTES)
     return bytes(buffer)
 
@@ -337,7 +346,7 @@ def decode_entry(entry: bytes) -> Block | Fragment | None:
         return None
     if len(entry) < ENTRY_HEADER_BYTES or kind not in _OUR_KINDS:
         raise UnknownFormat(f"Raft entry of unknown kind {kind:#x}")
-    if entry[1] != FORMAT_VERSION and not (kind == EntryKind.FRAGMENT and entry[1] == _PIECE_VERSION):
+    if entry[1] != FORMAT_VERSION and not (kind == EntryKind.FRAGMENT and entry[1] in (_PIECE_VERSION, _KEYS_VERSION)):
         raise UnknownFormat(f"Raft entry of kind {kind:#x} has format version {entry[1]}, known is {FORMAT_VERSION}")
     try:
         body = memoryview(entry)[ENTRY_HEADER_BYTES:]

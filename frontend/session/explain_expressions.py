@@ -172,12 +172,65 @@ class Texts:
             if isinstance(expression, logical.QuantifiedSubquery):
                 return f"(hashed SubPlan {number})"
             return f"(SubPlan {number})" if expression.outer else f"${number - 1}"
+        return self._construct(expression)
+
+    def _listed(self, items: Sequence[logical.Expression]) -> str:
+        return ", ".join([self._text(item) for item in items])
+
+    def _construct(self, expression: logical.Expression) -> str:
+        """What has a syntax of its own."""
+        text, listed = self._text, self._listed
+        match expression:
+            case logical.RowComparison(left=left, right=right, operator=operator):
+                return f"(ROW({listed(left)}) {operator} ROW({listed(right)}))"
+            case logical.RowConstructor(fields=fields):
+                return f"ROW({listed(fields)})"
+            case logical.ArrayConstructor(elements=elements):
+                return f"ARRAY[{listed(elements)}]"
+            case logical.MinMax(arguments=arguments, greatest=greatest):
+                return f"{'GREATEST' if greatest else 'LEAST'}({listed(arguments)})"
+            case logical.NullIf():
+                return f"NULLIF({listed([expression.left, expression.right])})"
+            case logical.BooleanTest(operand=operand, test=test, negated=negated):
+                return f"({text(operand)} IS {'NOT ' * negated}{test.upper()})"
+            case logical.DistinctTest():
+                distinct = f"({text(expression.left)} IS DISTINCT FROM {text(expression.right)})"
+                return f"(NOT {distinct})" if expression.negated else distinct
+            case logical.CaseExpression():
+                return self._case(expression)
+            case logical.FieldSelect(operand=operand, index=index):
+                return f"({text(operand)}).f{index + 1}"
+            case logical.Subscript() | logical.SubscriptAssign():
+                return self._subscript(expression)
+            case logical.JsonBuild(kind=kind, arguments=arguments):
+                return f"{'JSON_OBJECT' if kind == 'object' else 'JSON_ARRAY'}({listed(arguments)})"
+            case logical.SetReturningCall(signature=signature, arguments=arguments):
+                return self._call(signature, arguments)
         parts = [
             self._text(item)
             for name in walk.child_fields(type(expression))
             for item in _items(getattr(expression, name))
         ]
         return f"{type(expression).__name__.upper()}({', '.join(parts)})"
+
+    def _case(self, case: logical.CaseExpression) -> str:
+        words = ["CASE"] if case.operand is None else ["CASE", self._text(case.operand)]
+        for condition, result in case.branches:
+            if case.operand is not None and isinstance(condition, logical.Call):
+                condition = condition.arguments[1]  # the other one is the operand
+            words += ["WHEN", self._text(condition), "THEN", self._text(result)]
+        return " ".join([*words, "ELSE", self._text(case.otherwise), "END"])
+
+    def _subscript(self, expression: logical.Subscript | logical.SubscriptAssign) -> str:
+        written = self._text(expression.operand)
+        if not isinstance(expression.operand, logical.ColumnRef):
+            written = f"({written})"
+        for ends in expression.subscripts:
+            texts = ["" if end is None else self._text(end) for end in ends]
+            written += f"[{':'.join(texts) if expression.slice else texts[1] or texts[0]}]"
+        if isinstance(expression, logical.SubscriptAssign):
+            return f"{written} := {self._text(expression.value)}"
+        return written
 
     def _list(self, items: Sequence[logical.Expression]) -> str:
         constants = [item.value for item in items if isinstance(item, logical.Constant)]

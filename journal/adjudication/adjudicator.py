@@ -22,7 +22,8 @@ changed that concerns them, they get the snapshot of now. Until then it forgets 
 
 **Bulk.** Above `bulk_keys_max` keys a transaction is judged by relation: it conflicts with any touch of its relations
 after its snapshot, and a transaction that touches these relations with an older snapshot conflicts with it. Relations are 4-byte
-prefixes of keys and live in the same tables as keys, which are always longer.
+prefixes of keys and live in the same tables as keys, which are always longer. Of the system's relations it names the keys instead (`Fragment.relations`):
+two that each make a table and fill it would both have touched the catalog.
 
 **SERIALIZABLE** adds the keys and ranges read: any later write to them is a conflict (backward validation).
 
@@ -56,7 +57,7 @@ from journal.adjudication.touches import (
 from journal.event import RELATION_BYTES, Event, Lock, LockStrength, Outcome, Proposal, Verdict, Write, WriteKind
 from journal.settings import BULK_KEYS_MAX_DEFAULT, WINDOW_US_DEFAULT
 
-_LOCK_OF_STRENGTH = {
+LOCK_OF_STRENGTH = {
     SHARE: int(LockStrength.KEY_SHARE),
     UPDATE: int(LockStrength.NO_KEY_UPDATE),
     EXCLUSIVE: int(LockStrength.EXCLUSIVE),
@@ -227,7 +228,7 @@ def relations_of(writes: Sequence[Write], locks: Iterable[Lock]) -> tuple[int, l
         prefix = key[:RELATION_BYTES]
         if strength > strongest.get(prefix, 0):
             strongest[prefix] = strength
-    return keys_count, [(prefix, _LOCK_OF_STRENGTH[strength]) for prefix, strength in strongest.items()]
+    return keys_count, [(prefix, LOCK_OF_STRENGTH[strength]) for prefix, strength in strongest.items()]
 
 
 class Adjudicator:
@@ -497,7 +498,10 @@ class Adjudicator:
     def _meets(self, staged: Staged, keys: TouchedKeys, snapshot: int) -> bool:
         """Whether a large transaction has lost; to whom, and for which key, takes longer to find."""
         return (
-            any(self._newest_excluding(prefix, STRENGTH[kind]) > snapshot for prefix, kind in staged.relations.items())
+            any(
+                self._newest_excluding(prefix[:RELATION_BYTES], STRENGTH[kind]) > snapshot
+                for prefix, kind in staged.relations.items()
+            )
             or any(
                 max(map(table.get, chosen, repeat(0)), default=0) > snapshot
                 for table, chosen in (
@@ -561,11 +565,14 @@ class Adjudicator:
         """The first touch of a relation that excludes a bulk transaction's; `relations` as in `bulk_relations`."""
         strengths = STRENGTH
         asked = {prefix: strengths[kind] for prefix, kind in relations.items()}
+        named = {key: strength for key, strength in asked.items() if len(key) > RELATION_BYTES}
+        for key, strength in [*named.items()]:  # another bulk transaction may be known by that relation only
+            named[key[:RELATION_BYTES]] = max(strength, named.get(key[:RELATION_BYTES], NONE))
         for touched in events if asked else ():
             if not touched.is_checked:
                 continue
             for key, kind in zip(touched.keys, touched.kinds, strict=True):
-                mine = asked.get(key[:RELATION_BYTES])
+                mine = asked.get(key[:RELATION_BYTES]) or named.get(key)
                 if mine is not None and mine + strengths[kind] >= CONFLICT_SUM:
                     return Verdict(Outcome.CONFLICT, key=key, winner=touched.txid)
         return None

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator
 
 from journal.adjudication.ahead import Ahead
 from journal.adjudication.touches import STRENGTH, TouchedKeys, Touches
-from journal.event import Fragment, Lock, Write, decode_writes
+from journal.event import RELATION_BYTES, Fragment, Lock, Write, decode_writes
 from journal.settings import BULK_KEYS_MAX_DEFAULT
 
 FragmentLoader = Callable[[int], Fragment]
@@ -87,6 +87,8 @@ class StagedTransaction:
         self.bytes_count += len(fragment.packed)
         self._with_locks = self._with_locks or bool(fragment.locks)
         for prefix, kind in fragment.relations:
+            if len(prefix) > RELATION_BYTES:
+                self.relations.pop(prefix[:RELATION_BYTES], None)
             if prefix not in self.relations or STRENGTH[kind] > STRENGTH[self.relations[prefix]]:
                 self.relations[prefix] = kind
         return True

@@ -13,8 +13,9 @@ from typing import NamedTuple, Protocol
 
 import msgspec
 
-from journal.adjudication.adjudicator import relations_of
-from journal.event import Fragment, Lock, Outcome, Proposal, Verdict, Write, decode_writes, encode_writes
+from journal.adjudication.adjudicator import LOCK_OF_STRENGTH, relations_of
+from journal.adjudication.touches import STRENGTH
+from journal.event import FIRST_TABLE, Fragment, Lock, Outcome, Proposal, Verdict, Write, decode_writes, encode_writes
 from journal.pieces import cut
 
 _WRITE_OVERHEAD_BYTES = 12
@@ -81,13 +82,21 @@ class Orderer(Protocol):
 
 
 class LargeTransaction:
-    """Sends the writes of one transaction ahead, in fragments, with back-pressure."""
+    """Sends the writes of one transaction ahead, in fragments, with back-pressure.
 
-    def __init__(self, replica: Orderer, txid: int, snapshot: int, bytes_max: int) -> None:
+    Args:
+        bulk_keys_max: with more checked keys it is judged by relations (`journal.adjudication.adjudicator`).
+    """
+
+    def __init__(self, replica: Orderer, txid: int, snapshot: int, bytes_max: int, bulk_keys_max: int) -> None:
         self._replica = replica
         self._txid = txid
         self._snapshot = snapshot
         self._bytes_max = bytes_max
+        self._bulk_keys_max = bulk_keys_max
+        self._keys_count = 0
+        self._system: list[Lock] = []  # what it touches of the system's relations
+        self._system_bytes = 0
         self._bytes = 0
         self._number = 0
         self._refused: Verdict | None = None
@@ -113,6 +122,8 @@ class LargeTransaction:
 
     async def commit(self, header: Proposal) -> Verdict:
         """Propose; the verdict covers all that was sent."""
+        if self._system and self._keys_count > self._bulk_keys_max and self._refused is None:
+            await self._send(PackedWrites(encode_writes([]), 0, 0, self._system), [], is_last=True)
         await self._until_staged()
         if self._refused is not None:
             self.abandon()
@@ -169,7 +180,22 @@ class LargeTransaction:
         if start < len(writes):
             yield writes[start:] if start else writes
 
-    async def _send(self, writes: PackedWrites, locks: list[Lock]) -> None:
+    def _note_system_keys(self, writes: PackedWrites, locks: list[Lock]) -> None:
+        """Remember them for the last fragment, unless they are too many for one."""
+        room = self._replica.entry_bytes_max // 2
+        if self._system_bytes > room or all(prefix >= FIRST_TABLE for prefix, _ in writes.relations):
+            return
+        touched = [*[(key, kind) for key, _, kind in decode_writes(writes.packed)], *locks]
+        found = [
+            (key, LOCK_OF_STRENGTH[STRENGTH[kind]]) for key, kind in touched if key < FIRST_TABLE and STRENGTH[kind]
+        ]
+        self._system_bytes += sum([len(key) + _WRITE_OVERHEAD_BYTES for key, _ in found])
+        self._system = [] if self._system_bytes > room else self._system + found
+
+    async def _send(self, writes: PackedWrites, locks: list[Lock], *, is_last: bool = False) -> None:
+        if not is_last:
+            self._keys_count += writes.keys_count
+            self._note_system_keys(writes, locks)
         self._bytes += len(writes.packed)
         if self._bytes > self._bytes_max:
             self._refused = Verdict(

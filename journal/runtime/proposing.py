@@ -189,7 +189,8 @@ class Proposer:
 
     def begin_large(self, txid: int, snapshot: int) -> LargeTransaction:
         """A transaction that sends its writes ahead of its proposal."""
-        return LargeTransaction(self, txid, snapshot, self._settings.transaction_bytes_max)
+        settings = self._settings
+        return LargeTransaction(self, txid, snapshot, settings.transaction_bytes_max, settings.bulk_keys_max)
 
     async def _propose_in_fragments(self, proposal: Proposal, callback: Callback) -> None:
         header = msgspec.structs.replace(proposal, writes=[], locks=[])

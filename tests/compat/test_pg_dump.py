@@ -9,6 +9,9 @@ from __future__ import annotations
 import difflib
 import subprocess
 
+import pytest
+
+from journal.settings import BULK_KEYS_MAX_DEFAULT
 from tests.oracle import Oracle, client
 from tests.server import Server
 
@@ -158,3 +161,23 @@ def test_whole_database(boreal: Server) -> None:
         for line in text.splitlines()
         if line.startswith(("GRANT", "REVOKE", "CREATE")) and ("pg_catalog" in line or "sys" in line)
     ]
+
+
+@pytest.mark.long
+def test_large_loads_beside_definitions(boreal: Server) -> None:
+    """What the workers of `pg_restore --jobs` do to each other: so many keys are judged by their table, but not by all of the catalog."""
+    with boreal.connect() as loading, boreal.connect() as other:
+        loading.execute("create schema workers; create table workers.a (id int); create table workers.b (id int)")
+        try:
+            other.execute("begin; truncate workers.b; insert into workers.b values (1)")
+            loading.execute("begin; truncate workers.a")
+            loading.execute(f"insert into workers.a select generate_series(0, {BULK_KEYS_MAX_DEFAULT})".encode())
+            with boreal.connect() as third:
+                third.execute("create table workers.c (id int primary key)")
+            loading.execute("commit")
+            other.execute("commit")
+            counts = other.execute("select (select count(*) from workers.a), (select count(*) from workers.b)")
+            assert counts.fetchall() == [(BULK_KEYS_MAX_DEFAULT + 1, 1)]
+        finally:
+            other.close()
+            loading.execute("rollback; drop schema workers cascade")

@@ -18,7 +18,7 @@ from journal.runtime.replica import Replica, ReplicaSettings
 from journal.runtime.simulated import Loss, SimulatedDisk
 from loadtest.target import free_port
 
-PREFIX = b"\0\0\0\7\0\1"
+PREFIX = b"\0\0\7\7\0\1"
 
 SMALL = ReplicaSettings(
     directory="/j",

@@ -68,7 +68,7 @@ class Sent:
 
 def fragments_of(writes: list[Write]) -> list[Fragment]:
     sent = Sent()
-    large = LargeTransaction(sent, 1, 0, 1 << 30)
+    large = LargeTransaction(sent, 1, 0, 1 << 30, 1 << 30)
     assert asyncio.run(large.add(writes))
     return sent.fragments
 

@@ -21,13 +21,15 @@ import pytest
 
 from journal.environment import Environment
 from journal.errors import BorealError, CorruptData, NodeFatal
-from journal.event import Event, LockStrength, Outcome, Proposal, Verdict, Write
+from journal.event import FIRST_TABLE, Event, LockStrength, Outcome, Proposal, Verdict, Write
 from journal.feeds.feed import follow
 from journal.log.eventlog import EventLog
 from journal.proposals.large_transaction import pack
 from journal.runtime.host import real_environment
 from journal.runtime.replica import Replica, ReplicaSettings, TransactionStatus
 from journal.runtime.simulated import Loss, SimulatedDisk
+from storage import keys
+from storage.catalog import CATALOG_STORAGE_ID, FIRST_USER_STORAGE_ID
 from tests.journal.cluster import PREFIX, SMALL, Cluster, View, put, run, simulated, three
 
 
@@ -168,6 +170,40 @@ def test_large_transaction_is_atomic_and_in_parts() -> None:
         replica, _ = await started(simulated(disk))
         assert replica.frontier.position == 2
         assert sum(len(event.writes) for event in replica.events.read(1)) == 4000
+        await replica.stop()
+
+    run(work())
+
+
+def test_bulk_transactions_are_judged_by_their_keys_in_the_catalog() -> None:
+    """Each makes a table and fills it, as pg_restore's workers do. One that touches very much of the catalog is judged by all of it."""
+    settings = ReplicaSettings(directory="/j", entry_bytes_max=4 << 10, bulk_keys_max=100)
+    catalog = keys.prefix(CATALOG_STORAGE_ID, 0)
+    assert keys.prefix(FIRST_USER_STORAGE_ID, 0).startswith(FIRST_TABLE)
+
+    def load(table: int, *names: bytes) -> list[list[Write]]:
+        rows = [keys.prefix(table, 0) + b"%05d" % number for number in range(500)]
+        return [[(key, b"v", 0) for key in (*[catalog + name for name in names], *rows)]]
+
+    def define(txid: int, snapshot: int, name: bytes) -> Proposal:
+        return Proposal(txid, snapshot, [(catalog + name, b"v", 0)])
+
+    async def work() -> None:
+        replica, _ = await started(simulated(SimulatedDisk()), settings)
+        assert (await replica.submit(define(1, 0, b"a"))).committed
+        assert (await replica.submit(Proposal(2, 0, [], [(catalog + b"s", int(LockStrength.KEY_SHARE))]))).committed
+        assert (await replica.propose_large(Proposal(3, 0), load(2000, b"a"))).winner == 1
+        assert (await replica.propose_large(Proposal(4, 0), load(2000, b"s"))).winner == 2
+        assert (await replica.propose_large(Proposal(5, 0), load(2000, b"b"))).committed
+        assert (await replica.propose_large(Proposal(6, 0), load(2001, b"c"))).committed
+        assert (await replica.propose_large(Proposal(7, 0), load(2002, b"c"))).winner == 6
+        assert (await replica.submit(define(8, 0, b"b"))).winner == 5
+        last = await replica.submit(define(9, 0, b"d"))
+        assert last.committed
+        many = [b"many%d" % number for number in range(300)]
+        assert not (await replica.propose_large(Proposal(10, 0), load(2003, *many))).committed
+        assert (await replica.propose_large(Proposal(11, last.commit_ts), load(2003, *many))).committed
+        assert (await replica.propose_large(Proposal(12, last.commit_ts), load(2004, b"many7"))).winner == 11
         await replica.stop()
 
     run(work())

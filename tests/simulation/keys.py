@@ -16,7 +16,7 @@ LIST_SECONDS = 3.0
 
 BANK = b"\0\0\0\x07\0\1"
 LIST = b"\0\0\0\x08\0\1"
-BULK = b"\0\0\0\x09\0\1"
+BULK = b"\0\0\x09\x09\0\1"
 REGISTER = b"\0\0\0\x0a\0\1"
 
 ACCOUNT_KEYS = [BANK + b"%d" % number for number in range(ACCOUNTS)]

@@ -22,7 +22,7 @@ from frontend.sql.binder.operations import (
     over_placeholders,
 )
 from frontend.sql.binder.resolution import resolve_operator
-from frontend.sql.binder.statement import Query
+from frontend.sql.binder.statement import Query, reference
 from frontend.sql.parser import syntax
 from frontend.sql.plan import logical
 from frontend.sql.plan.walk import walk_local
@@ -252,6 +252,7 @@ def _quantified_query(
     converted: list[logical.Expression] = []
     lefts: list[logical.Expression] = []
     rights: list[logical.Expression] = []
+    members: list[logical.Expression] = []
     for place, (operand, column) in enumerate(zip(operands, plan.columns, strict=True)):
         resolved = resolve_operator(binding, operator, operand.type, column.type, position, schema)
         if resolved.result != oids.BOOL:
@@ -263,7 +264,13 @@ def _quantified_query(
         value = coerce(binding, operand, resolved.arguments[0], "i")
         converted.append(value)
         lefts.append(logical.CaseValue(type=value.type, typmod=value.typmod, slot=place))
-        rights.append(logical.CaseValue(type=column.type, typmod=column.typmod, slot=count + place))
+        member = coerce(binding, reference(column), resolved.arguments[1], "i")
+        members.append(member)
+        rights.append(logical.CaseValue(type=member.type, typmod=member.typmod, slot=count + place))
+    if not all(isinstance(member, logical.ColumnRef) for member in members):
+        # The subquery converts its columns once, so that they can be hashed, and not for each comparison.
+        columns = [query.new_column(column.name, member) for column, member in zip(plan.columns, members, strict=True)]
+        plan = logical.Project(columns=tuple(columns), input=plan, expressions=tuple(members))
     comparison = compare_rows(query, operator, lefts, rights, position, schema)
     return logical.QuantifiedSubquery(
         type=oids.BOOL,

@@ -284,6 +284,8 @@ def _match(condition: logical.Expression, key: logical.Expression, own: frozense
         if not _independent(condition.array, own) or not _comparable(key.type, condition.comparison.arguments[1].type):
             return None
         return _Match("any", condition.array, condition)
+    if isinstance(condition, logical.RowComparison):
+        return _match_row(condition, key, own)
     if isinstance(condition, logical.NullTest) and not condition.row and stripped(condition.operand) == key:
         return _Match("notnull" if condition.negated else "null", None, condition)
     if condition == key and key.type == oids.BOOL:
@@ -291,6 +293,18 @@ def _match(condition: logical.Expression, key: logical.Expression, own: frozense
     if isinstance(condition, logical.Not) and condition.operand == key:
         return _Match("=", logical.Constant(type=oids.BOOL, value=False), condition)
     return None
+
+
+def _match_row(condition: logical.RowComparison, key: logical.Expression, own: frozenset[int]) -> _Match | None:
+    """(a, b) > (x, y), as keyset pages ask it, begins at a = x."""
+    operator, column, value = condition.operator[0] + "=", condition.left[0], condition.right[0]
+    if stripped(value) == key:
+        operator, column, value = _FLIPPED[operator], value, column
+    if stripped(column) != key or not _independent(value, own):
+        return None
+    if not _comparable(key.type, value.type) or not hashable(key.type):
+        return None
+    return _Match(operator, value, condition, exact=False)
 
 
 def _plain_comparison(comparison: logical.Expression) -> bool:
@@ -516,11 +530,11 @@ def _end(
     high = next((match for match in matches if match.kind in ("<", "<=")), None)
     if low is not None and low.value is not None:
         path = replace(path, low=Bound(value=low.value, inclusive=low.kind == ">="))
-        answered.append(low.condition)
+        answered += [low.condition] * low.exact
         used.append(low.condition)
     if high is not None and high.value is not None:
         path = replace(path, high=Bound(value=high.value, inclusive=high.kind == "<="))
-        answered.append(high.condition)
+        answered += [high.condition] * high.exact
         used.append(high.condition)
     if low is not None or high is not None:
         bounds = [None if match is None else match.value for match in (low, high)]

@@ -40,6 +40,7 @@ from frontend.types import oids
 from storage.catalog import Catalog
 
 SMALL_ROWS = 1000.0
+GROUP_KEYS_TRIED = 2
 
 
 def plan(
@@ -351,7 +352,27 @@ class Planner(JoinPlanner):
         joined = source
         if isinstance(source, logical.Filter) and not source.security:
             conditions, joined = conjuncts(source.condition), source.input
-        return self.join_tree(joined, conditions, wanted) if isinstance(joined, logical.Join) else self.physical(source)
+        if isinstance(joined, logical.Join):
+            return self.join_tree(joined, conditions, wanted)
+        whole = self.physical(source)
+        if wanted is None:
+            return whole
+        part = min(wanted / max(self.rows(whole), 1.0), 1.0)
+        plans = [filtered(each, self.expressions(tuple(conditions))) for each in self._group_by_group(joined, wanted)]
+        return min([whole, *plans], key=lambda plan: self.cost(plan).partial(part))
+
+    def _group_by_group(self, node: logical.Plan, wanted: float) -> list[logical.Plan]:
+        """Plans of GROUP BY or DISTINCT ON that have their first rows before they have read all, since an index gives the order of a key."""
+        plans: list[logical.Plan | None] = []
+        if isinstance(node, logical.Aggregate):
+            for column in node.columns[: min(len(node.keys), GROUP_KEYS_TRIED)]:
+                key = logical.SortKey(expression=reference_to(column), descending=False, nulls_first=False)
+                plans.append(self._ordered_groups(node, [key], wanted))
+        elif isinstance(node, logical.Distinct) and isinstance(node.input, logical.Sort):
+            rows = wanted * self.rows(self.physical(node.input)) / max(self.rows(node), 1.0)
+            inner = self._ordered(node.input.input, node.input.keys, rows)
+            plans.append(None if inner is None else replace(node, input=inner, on=self.expressions(node.on)))
+        return [plan for plan in plans if plan is not None]
 
     def _sort(self, node: logical.Sort, wanted: float | None) -> logical.Plan:
         """A sort, or nothing where rows in order cost less. `wanted`: how many of them are asked for; None: all."""
@@ -453,6 +474,8 @@ class Planner(JoinPlanner):
     ) -> logical.Plan | None:
         """Read the table that has the order along its index, and join the others to its rows as they come."""
         used = frozenset().union(*[references(key.expression) for key in keys])
+        if node.kind == "right" and not references(node.right) & produced(node.left):
+            node = replace(node, kind="left", left=node.right, right=node.left)
         if node.kind in ("left", "semi", "anti"):
             if not used <= produced(node.left):
                 return None

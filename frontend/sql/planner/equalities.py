@@ -45,6 +45,7 @@ def _columns(part: logical.Expression) -> tuple[logical.ColumnRef, logical.Colum
         not isinstance(first, logical.ColumnRef)
         or not isinstance(second, logical.ColumnRef)
         or first.type != second.type
+        or first.id == second.id  # x = x says that x is not NULL, which no set of columns does
     ):
         return None
     return first, second

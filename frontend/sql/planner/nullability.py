@@ -15,6 +15,8 @@ def never_null(plan: logical.Plan, column: int) -> bool:
         return found > 0 and (plan.table.columns[found - 1].not_null or found in plan.table.row_key)
     if isinstance(plan, logical.Project):
         computed = dict(zip([item.id for item in plan.columns], plan.expressions, strict=True)).get(column)
+        while isinstance(computed, logical.Cast) and computed.implicit:
+            computed = computed.operand
         if isinstance(computed, logical.Constant):
             return computed.value is not None
         return isinstance(computed, logical.ColumnRef) and never_null(plan.input, computed.id)

@@ -18,6 +18,7 @@ import pytest
 
 from frontend.gateway.analyzing import Analyst
 from frontend.isolation.transaction import Transaction
+from frontend.sql.executor import operators
 from frontend.sql.planner.statistics import ANALYZED_ROWS_MIN
 from loadtest.application_queries import QUERIES, Query, Value
 from loadtest.shop import INDEXES, SCHEMA, TABLES, Shop, load
@@ -282,6 +283,40 @@ def test_order_is_kept(sides: Sides, text: str) -> None:
     expected = theirs(sides, text)
     for lifted in (False, True):
         assert sides.engine.run(text, lifted=lifted).rows == expected
+
+
+PAGES = [
+    "select id from customer_order where (id, customer_id) > (2000, 0) order by id, customer_id limit 20",
+    "select id from customer_order where (2000, 1000) >= (id, customer_id) order by id desc limit 20",
+    "select id from customer_order where (placed_at, id) < ('2025-01-01', 0) order by placed_at desc, id desc limit 20",
+    "select count(*) from (select o.id, count(i.id) from customer_order o left join order_item i on i.order_id = o.id group by o.id limit 20) t",
+    "select distinct on (id) id, status from customer_order order by id, status limit 10",
+    "select o.id, c.id from customer c right join customer_order o on o.customer_id = c.id order by o.id desc limit 20 offset 40",
+]
+
+
+@pytest.mark.parametrize("text", PAGES)
+def test_a_page_reads_a_small_part_of_its_table(sides: Sides, text: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    expected = theirs(sides, text)
+    for lifted in (False, True):
+        reads = Reads(monkeypatch)
+        assert sides.engine.run(text, lifted=lifted).rows == expected
+        monkeypatch.undo()
+        assert 0 < reads.rows < ORDERS / 5
+
+
+@pytest.mark.parametrize(
+    "condition",
+    [
+        "(id, total) not in (select order_id, nullif(quantity, 3) from order_item)",
+        "total in (select quantity * 50 from order_item) or id = 1",
+        "status in (select slug from category) or id = 1",
+    ],
+)
+def test_subqueries_of_other_types_are_hashed(sides: Sides, condition: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(operators, "quantified_rows", lambda *_: pytest.fail("all rows are compared with all"))
+    text = f"select count(*) from customer_order where {condition}"
+    assert sides.engine.run(text).rows == theirs(sides, text)
 
 
 def test_counts_without_reading(sides: Sides) -> None:

@@ -256,3 +256,25 @@ def test_documents() -> None:
     """The layout is PostgreSQL's."""
     assert as_yaml(DOCUMENT) == YAML
     assert as_xml(DOCUMENT) == XML
+
+
+@pytest.mark.parametrize(
+    "condition",
+    [
+        "(x, y) < (1, 2)",
+        "greatest(x, y) = least(y, 1)",
+        "x is distinct from y",
+        "x is not distinct from y",
+        "nullif(x, y) = coalesce(y, 1)",
+        "(x > y) is not true",
+        "case when x > 1 then y else 2 end = 3",
+        "case x when 1 then y end = 3",
+        "(array[x, y])[1] = 2",
+        "(array[x, y])[1:y] = array[x]",
+    ],
+)
+def test_expressions_are_written_as_postgresql_does(engine: Engine, oracle: Oracle, condition: str) -> None:
+    sql = f"select x from loose where {condition}"
+    with psycopg.connect(oracle.dsn.replace("dbname=postgres", "dbname=explain_tests")) as connection:
+        theirs = [line for (line,) in connection.execute(f"explain (costs off) {sql}".encode())]
+    assert plan_of(engine, sql).split("\n") == theirs
