@@ -87,7 +87,7 @@ class Proposal(msgspec.Struct, array_like=True, gc=False):
     Attributes:
         txid: the transaction's id, never used twice (`journal.clock.TransactionIds`), 63 bits.
         snapshot: commit timestamp (µs) of the last event that the transaction saw.
-        writes: in the order in which they are to be applied.
+        writes: in the order in which they are to be applied; a transaction has one for each row.
         locks: rows locked but not written.
         reads: row keys and unique-index keys read; SERIALIZABLE only.
         ranges: half-open key ranges [low, high) read; SERIALIZABLE only.
@@ -182,7 +182,7 @@ class Event(msgspec.Struct, array_like=True, gc=False):
         relations: (relation prefix, LockStrength) under which a bulk transaction was judged, on its first part; empty
             for all others. Keys of an event that was judged by relations are not tracked one by one.
         bulk: judged by relations, on every part.
-        writes: in the order in which they are to be applied.
+        writes: in the order in which they are to be applied; a transaction has one for each row.
         previous_hash: the chain's value before this part.
         hash: SHA-256 over previous_hash and the encoded body.
     """

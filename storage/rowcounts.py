@@ -125,26 +125,46 @@ class RowCounts:
 
     def note(self, events: Sequence[Event]) -> None:
         """Count the writes of these events."""
+        start = 0
+        for place, event in enumerate(events):
+            if not (event.more or event.part or event.catalog_changes):
+                continue
+            self._note_ordinary(events[start:place])
+            start = place + 1
+            if not (event.more or event.part):
+                self._add_of_one(tally_of(event.writes))
+                continue
+            if not event.part:
+                self.begin()
+            self._unfinished.update(tally_of(event.writes))
+            if not event.more:
+                self._add_of_one(self._unfinished)
+                self.begin()
+        self._note_ordinary(events[start:])
+
+    def _note_ordinary(self, events: Sequence[Event]) -> None:
+        """All at once: none of them makes a storage."""
         kinds = _KIND_BYTES
-        tally = Counter(
-            [
-                key[:_STORAGE_BYTES] + kinds[kind]
-                for event in events
-                if not (event.more or event.part)
-                for key, _, kind in event.writes
-                if kinds[kind]
-            ]
-        )
-        for event in events:
-            if event.more or event.part:
-                if not event.part:
-                    self.begin()
-                self._unfinished.update(tally_of(event.writes))
-                if not event.more:
-                    tally.update(self._unfinished)
-                    self.begin()
-        if tally:
-            self.add(tally)
+        written = [
+            key[:_STORAGE_BYTES] + kinds[kind] for event in events for key, _, kind in event.writes if kinds[kind]
+        ]
+        if written:
+            self.add(Counter(written))
+
+    def _add_of_one(self, tally: Counter[bytes]) -> None:
+        """Take in the tally of one transaction, which may have filled a storage that it has made.
+
+        Who rewrites a table and then changes its rows writes UPDATE and DELETE, as the stream must tell it, to a storage that had no such
+        rows. What such a storage has afterwards is all that was written and not deleted.
+        """
+        first: Counter[int] = Counter()
+        for what, times in tally.items():
+            storage = _STORAGE.unpack_from(what)[0]
+            if storage not in self._counts:
+                first[storage] += times if what[_STORAGE_BYTES] != WriteKind.DELETE else 0
+        self.add(tally)
+        for storage, rows in first.items():
+            self._counts[storage] = self._counts[storage]._replace(rows=rows)
 
     def add(self, tally: Counter[bytes]) -> None:
         """Take in what `tally_of` gave."""

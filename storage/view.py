@@ -207,7 +207,7 @@ class View:
         self._past_catalogs = PastCatalogs()
         self._current_catalogs: dict[int, CurrentCatalog] = {}
         if is_uncounted:
-            self._count_rows()
+            self._count_all_rows()
 
     @classmethod
     def discard(cls, path: Path) -> None:
@@ -275,15 +275,19 @@ class View:
             found.append((stored, value))
         raise damage(self._database, COUNTS_PREFIX)
 
-    def _count_rows(self) -> None:
-        """Count the rows of all tables: some seconds for some million rows, once."""
+    def count_rows(self, storage: int) -> int:
+        """The rows of a storage at the frontier, by reading them: a second for a million. `row_count` knows it at once."""
+        low = keys.prefix(storage, 0)
+        scan = self.store.scan(low, keys.successor(low), self.snapshot)
+        rows = 0
+        while not scan.done:
+            rows += len(scan.fetch(1024))
+        return rows
+
+    def _count_all_rows(self) -> None:
+        """Once, in a view from before rows were counted."""
         for table in self.catalogs.tables():
-            low = keys.prefix(table.storage, 0)
-            scan = self.store.scan(low, keys.successor(low), self.snapshot)
-            rows = 0
-            while not scan.done:
-                rows += len(scan.fetch(1024))
-            self._row_counts.set(table.storage, rows)
+            self._row_counts.set(table.storage, self.count_rows(table.storage))
         batch = WriteBatch(raw_mode=True)
         for key, value in self._row_counts.take_records():
             batch.put(key, value)
@@ -755,10 +759,10 @@ def compare(view: View, replayed: View, *, limit: int = 10) -> list[Difference]:
         if len(differences) >= limit:
             return differences
     if view.frontier.position == replayed.frontier.position:
-        for storage in storages:
-            counts = [str(each.row_count(storage).rows).encode() for each in (view, replayed)]
-            if counts[0] != counts[1]:
-                differences.append(Difference(record_key(storage), *counts))
+        for storage in storages:  # against the rows themselves: a fault in counting would be the same in both
+            noted, found = view.row_count(storage).rows, replayed.count_rows(storage)
+            if noted != found:
+                differences.append(Difference(record_key(storage), str(noted).encode(), str(found).encode()))
     return differences[:limit]
 
 

@@ -16,8 +16,7 @@ from types import CodeType, FrameType
 from typing import TYPE_CHECKING, Any, Protocol
 
 from frontend.heavy import Heavy
-from frontend.safepoints import ANSWERING, BOUNDED, FOR_ALL, OPTIONAL, PLAN_FILE, ROW_ENCODER_FILE, Functions
-from storage.mvcc import NearScan, VersionedStore
+from frontend.safepoints import ANSWERING, BOUNDED, FOR_ALL, OPTIONAL, PLAN_FILE, ROW_ENCODER_FILE
 
 if TYPE_CHECKING:
     from frontend.offload.portable import PortableSession
@@ -26,16 +25,10 @@ SHARED = (
     "/asyncio/",
     "/journal/",
     "/logging/",
-    "/storage/view.py",
-    "/storage/recent.py",
-    "/storage/readcache.py",
-    "/storage/columns.py",
-    "/storage/entries.py",
-    "/storage/pages.py",
-    "/storage/spilled.py",
+    "/storage/",
     "/weakref.py",
     "/_weakrefset.py",
-    "/frontend/isolation/claims.py",
+    "/frontend/isolation/",
     "/frontend/session/block.py",
     "/frontend/session/context.py",
     "/frontend/session/information.py",
@@ -47,16 +40,10 @@ SHARED = (
     "/frontend/wire/turn.py",
     "<frozen importlib",
 )
-"""Parts of file names."""
+"""Parts of file names. Storage and transactions are named as a whole, so that what is added there is safe without anybody's thinking of it."""
 
-UNDIVIDED = Functions()
-"""Functions elsewhere of which the same is true: they read by an iterator that all share, and somebody else would move it; or they look into a
-layer and into the place of its rows, and the rows would move in between."""
-
-UNDIVIDED.add(VersionedStore.get, VersionedStore.get_each, NearScan._first)
-UNDIVIDED.add(
-    VersionedStore.get_joined, VersionedStore.get_known, VersionedStore.get_version, VersionedStore.scan_apart
-)
+PURE = ("/storage/keys.py", "/storage/rows.py", "/storage/type_forms.py", "/storage/catalog.py")
+"""Among those, the files that only compute: keys, rows and definitions, however large."""
 
 _is_shared: dict[str, bool] = {}
 """By file name, whether it has one of the parts in `SHARED`."""
@@ -155,10 +142,10 @@ def changes_shared(code: CodeType) -> bool:
     name = code.co_filename
     found = _is_shared.get(name)
     if found is None:
-        found = any(part in name for part in SHARED)
+        found = any(part in name for part in SHARED) and not name.endswith(PURE)
         if not name.startswith((PLAN_FILE, ROW_ENCODER_FILE)):  # of which there are always new ones
             _is_shared[name] = found
-    return found or code.co_name == "__del__" or id(code) in UNDIVIDED
+    return found or code.co_name == "__del__"
 
 
 def _answers(code: CodeType) -> bool:

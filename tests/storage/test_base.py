@@ -26,6 +26,7 @@ NEW_KEYS = [keys.prefix(1001, 0) + bytes([number]) for number in range(len(KEYS)
 def history() -> list[Event]:
     """Commit timestamps are ten times the positions."""
     events = [catalog_event(1, table_record()), event(2, [(key, b"row", WriteKind.INSERT) for key in KEYS])]
+    present = set(KEYS)
     for position in range(3, 60):
         if position == LARGE:
             events += [_part(position, part, more=part < 3) for part in range(4)]
@@ -33,13 +34,14 @@ def history() -> list[Event]:
             events.append(catalog_event(position, table_record(storage=1001)))
         else:
             key = (KEYS if position < TRUNCATED else NEW_KEYS)[position % len(KEYS)]
-            gone = position % 7 == 0
-            events.append(
-                event(
-                    position,
-                    [(key, b"" if gone else b"v%d" % position, WriteKind.DELETE if gone else WriteKind.UPDATE)],
-                )
-            )
+            if key not in present:
+                present.add(key)
+                events.append(event(position, [(key, b"v%d" % position, WriteKind.INSERT)]))
+            elif position % 7 == 0:
+                present.remove(key)
+                events.append(event(position, [(key, b"", WriteKind.DELETE)]))
+            else:
+                events.append(event(position, [(key, b"v%d" % position, WriteKind.UPDATE)]))
     return events
 
 

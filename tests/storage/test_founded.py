@@ -67,9 +67,10 @@ def is_empty(view: View) -> bool:
 @pytest.mark.parametrize("size", [1, 3, 100])
 def test_rows_are_in_their_place_at_once_and_equal_the_replay(tmp_path: Path, size: int) -> None:
     view = View(tmp_path / "view")
+    changed = row(3, b"", WriteKind.DELETE) + row(4, b"changed", WriteKind.UPDATE)  # as after a rewrite of the table
     events = [
         event(1, [(keys.prefix(2, 0) + b"x", b"1", 0)]),
-        whole(2, rows(range(10)) + row(3, b"", WriteKind.DELETE) + row(4, b"changed", WriteKind.UPDATE)),
+        whole(2, rows(range(3)) + changed + rows(range(5, 10))),
         event(3, row(5, b"later", WriteKind.UPDATE) + row(6, b"", WriteKind.DELETE)),
     ]
     view.apply(events[:1])

@@ -7,15 +7,17 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
 from rocksdict import WriteBatch
 
 from journal.event import WriteKind
 from storage.catalog import encode_object
-from storage.rowcounts import COUNTS_PREFIX, RowCounts, tally_of
-from storage.view import CATALOG_PREFIX, View
+from storage.rowcounts import COUNTS_PREFIX, RowCounts, record_key, tally_of
+from storage.view import CATALOG_PREFIX, Difference, View, compare, replay
 from tests.storage.test_view import KEYS, event, table_record
 
 INSERT, UPDATE, DELETE = int(WriteKind.INSERT), int(WriteKind.UPDATE), int(WriteKind.DELETE)
+MOVED = int(WriteKind.MOVED)
 
 
 def test_parts_count_with_the_last(tmp_path: Path) -> None:
@@ -65,3 +67,29 @@ def test_what_was_written_to_a_dropped_table_counts_for_its_database() -> None:
     counts.forget(1000)
     assert counts.writes_in(5, []) == (2, 0, 1)
     assert counts.writes_in(6, []) == (0, 0, 0)
+
+
+@pytest.mark.parametrize("is_large", [False, True])
+def test_rows_that_are_changed_by_the_transaction_that_has_rewritten_them(tmp_path: Path, is_large: bool) -> None:
+    """The new storage had none of the rows that are updated and deleted there. Events around it are written in the same batch."""
+    view = View(tmp_path / "view")
+    table = table_record()
+    record = (CATALOG_PREFIX + table.oid.to_bytes(4, "big"), encode_object(table), INSERT)
+    writes = [record, (KEYS[0], b"a", MOVED), (KEYS[1], b"b", UPDATE), (KEYS[2], b"", DELETE), (KEYS[3], b"", DELETE)]
+    parts = [event(1, writes[:3], more=True), event(1, writes[3:], part=1)] if is_large else [event(1, writes)]
+    parts[0].catalog_changes = [table.oid]
+    view.apply([*parts, event(2, [(KEYS[0], b"c", UPDATE), (KEYS[2], b"c", INSERT)])])
+    assert view.row_count(table.storage).rows == view.count_rows(table.storage) == 3
+    view.close()
+
+
+def test_a_wrong_count_is_a_difference_though_both_views_have_it(tmp_path: Path) -> None:
+    table = table_record()
+    record = (CATALOG_PREFIX + table.oid.to_bytes(4, "big"), encode_object(table), INSERT)
+    made = event(1, [record, (KEYS[0], b"a", INSERT)])
+    made.catalog_changes = [table.oid]
+    events = [made, event(2, [(KEYS[1], b"a", UPDATE)])]
+    views = [replay(events, tmp_path / name) for name in ("view", "replayed")]
+    assert compare(*views) == [Difference(record_key(table.storage), b"1", b"2")]
+    for view in views:
+        view.close()

@@ -96,3 +96,18 @@ alter table single add column id int default 7;
 alter table single add primary key (id);
 select * from single where id = 7;
 select * from single where id = 7;
+
+-- Rows are counted right where one transaction rewrites a table and then changes its rows.
+create table counted (id int, v int);
+insert into counted select generate_series(1, 10), 0;
+alter table counted add primary key (id);
+begin;
+cluster counted using counted_pkey;
+update counted set v = 1 where id <= 4;
+commit;
+select count(*) from counted;
+begin;
+alter table counted alter v type bigint;
+delete from counted where id <= 4;
+commit;
+select count(*) from counted;

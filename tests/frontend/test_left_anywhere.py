@@ -1,0 +1,80 @@
+"""A statement may be halted, or left for a copy, at any tick of the watchdog: its transaction and its scans stay whole.
+
+Method: a node whose watchdog stops whatever is at work at every tick, and some hundred rounds of statements whose results are known. Where the
+ticks fall is chance, so a fault shows in most runs and not in all. The soak has twenty times as many rounds.
+"""
+
+from __future__ import annotations
+
+import os
+import random
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from threading import Event
+
+import pytest
+
+from tests.server import Server
+
+pytestmark = pytest.mark.xdist_group("left_anywhere")
+
+SCALE = 20 if os.environ.get("BOREAL_SOAK") else 1
+
+
+@pytest.fixture(scope="module")
+def node() -> Iterator[Server]:
+    with Server(slice_ms_max="0.5", transaction_memory_bytes=str(1 << 20)) as server:
+        yield server
+
+
+def test_own_rows_are_read_once_each(node: Server) -> None:
+    """The first scan after many writes sorts their keys."""
+    keys = random.Random(1).sample(range(1, 10**7), 8000)
+    with node.connect() as connection:
+        connection.execute("create table own (id int primary key, v int)")
+        for _ in range(8 * SCALE):
+            connection.execute("begin; insert into own values (0, 0); select sum(v) from own")
+            for written in range(2000, len(keys) + 1, 2000):
+                with connection.cursor().copy("copy own from stdin") as copy:
+                    copy.write("".join(f"{key}\t1\n" for key in keys[written - 2000 : written]))
+                for _ in range(2):
+                    assert connection.execute("select sum(v) from own").fetchall() == [(written,)]
+            connection.execute("rollback")
+
+
+def test_nothing_survives_rollback_to_where_writes_are_on_disk(node: Server) -> None:
+    with node.connect() as connection:
+        connection.execute("create table undone (id int primary key); create table filler (pad text)")
+        connection.execute("begin")
+        with connection.cursor().copy("copy filler from stdin") as copy:
+            copy.write(f"{'x' * 20_000}\n" * 70)
+        connection.execute("savepoint before")
+        for _ in range(60 * SCALE):
+            connection.execute("insert into undone select generate_series(1, 450) on conflict do nothing")
+            connection.execute("rollback to before")
+            assert connection.execute("select id from undone").fetchall() == []
+        connection.execute("rollback")
+
+
+def test_scans_have_no_gaps_while_loaded_rows_move_to_their_place(node: Server) -> None:
+    newest = "select max(id) - min(id) + 1, count(v) from (select id, v from moved order by id desc limit 4000) rows"
+    is_loaded = Event()
+
+    def read() -> None:
+        with node.connect() as reader:
+            while not is_loaded.is_set():
+                assert reader.execute(newest).fetchall() == [(4000, 4000)]
+
+    with node.connect() as loader, ThreadPoolExecutor() as pool:
+        loader.execute("create table moved (id int primary key, v int, pad text)")
+        loader.execute("insert into moved select generate_series(0, 3999), 0")
+        readers = [pool.submit(read) for _ in range(3)]
+        try:
+            for first in range(4000, 4000 * 6 * SCALE, 4000):
+                with loader.cursor().copy("copy moved from stdin") as copy:
+                    copy.write("".join(f"{key}\t0\t{'x' * 600}\n" for key in range(first, first + 4000)))
+                loader.execute("update moved set v = v + 1 where id <= 520")
+        finally:
+            is_loaded.set()
+        for reader in readers:
+            reader.result()
