@@ -7,7 +7,9 @@ A primary key that came after the rows is an index, so a read by it takes two se
 A hint saves the first seek. It is never trusted, and therefore no write has to forget it: a snapshot has one row with a key at most, so a row that has the
 key is the right one, however it was found.
 
-Hints are learned for a block of neighbouring keys at once, and take 8 bytes a key. Keys that are far apart get none.
+Hints are learned for a block of neighbouring keys at once, and take 8 bytes a key. Keys that are far apart get none. Rows that were loaded in the order of
+their keys have ids at even steps, so a dozen entries of a block tell the rest. Any other block has to be read, which costs what forty hints save. The next
+`PAUSE_READS` reads then learn nothing: who reads little never pays much.
 
 HOT PATH: 0.4 µs beside reading the row. Guarded by `python -m loadtest.compare`, since pgbench adds its keys last.
 """
@@ -15,6 +17,7 @@ HOT PATH: 0.4 µs beside reading the row. Guarded by `python -m loadtest.compare
 from __future__ import annotations
 
 from array import array
+from bisect import bisect_left
 from collections.abc import Callable
 from struct import Struct
 from typing import TYPE_CHECKING, Any
@@ -35,11 +38,15 @@ KEYS_PER_BLOCK_MIN = 16
 
 FIRST_BLOCKS = 16
 
+PAUSE_READS = 30
+
 MISSES_MAX = 1_000_000
 """After so many reads for which there was no room all hints are forgotten: other tables may be read by now."""
 
 _BLOCK_KEYS = 256
 """The keys of a block differ in their last byte only."""
+
+_RUNS_MAX = 4
 
 _row_key = Struct(">IHQ").pack
 
@@ -54,13 +61,15 @@ class _Hints:
     Attributes:
         blocks: by key // 256, the row id for each key of the block; 0 where none is known.
         keys_count: how many keys the blocks had when they were learned.
+        pause_reads: so many reads that find no block are yet to pass before one is learned.
     """
 
-    __slots__ = ("__weakref__", "blocks", "keys_count")
+    __slots__ = ("__weakref__", "blocks", "keys_count", "pause_reads")
 
     def __init__(self) -> None:
         self.blocks: dict[int, array[int]] = {}
         self.keys_count = 0
+        self.pause_reads = 0
 
 
 class _Room:
@@ -72,7 +81,10 @@ class _Room:
         self._misses = 0
 
     def take(self, hints: _Hints) -> bool:
-        """Whether an index may have a further block."""
+        """Whether a read that found no block is to learn it."""
+        if hints.pause_reads:
+            hints.pause_reads -= 1
+            return False
         if len(hints.blocks) >= FIRST_BLOCKS + hints.keys_count // KEYS_PER_BLOCK_MIN:
             return False
         if self._blocks_count < BLOCKS_MAX:
@@ -131,10 +143,41 @@ def row_finder(
 
 
 def _learn(hints: _Hints, transaction: Transaction, number: int, low: bytes) -> None:
-    """Read the committed entries of a block. They begin with `low`, and their last byte is their place in it."""
-    block = array("Q", bytes(8 * _BLOCK_KEYS))
-    entries = transaction.store.scan(low, keys.successor(low), transaction.snapshot).fetch(_BLOCK_KEYS)
-    for entry, suffix in entries:
-        block[entry[-1]] = int.from_bytes(suffix)
-    hints.keys_count += len(entries)
+    """Learn a block from its committed entries. They begin with `low`, and their last byte is their place in it."""
+    store, snapshot = transaction.store, transaction.snapshot
+    block = _guess(lambda place: int.from_bytes(store.get(low + place.to_bytes(), snapshot) or b""))
+    if block is not None:
+        hints.keys_count += _BLOCK_KEYS
+    else:
+        block = array("Q", bytes(8 * _BLOCK_KEYS))
+        entries = store.scan(low, keys.successor(low), snapshot).fetch(_BLOCK_KEYS)
+        for entry, suffix in entries:
+            block[entry[-1]] = int.from_bytes(suffix)
+        hints.keys_count += len(entries)
+        hints.pause_reads = PAUSE_READS
     hints.blocks[number] = block
+
+
+def _guess(row_id_at: Callable[[int], int]) -> array[int] | None:
+    """A block's row ids, if they seem to be a few runs at even steps; each batch of a load is such a run.
+
+    Args:
+        row_id_at: of a place in the block; 0 where there is no row.
+    """
+    block = array("Q")
+    step, last = row_id_at(1) - row_id_at(0), row_id_at(_BLOCK_KEYS - 1)
+    for _ in range(_RUNS_MAX):
+        start, first = len(block), row_id_at(len(block))
+        if not (step and first and last):
+            return None
+        run = range(first, first + (_BLOCK_KEYS - start) * step, step)
+        if run[-1] == last:
+            block.extend(run)
+            return block
+        block.extend(run[: _agreeing(run, start, row_id_at)])
+    return None
+
+
+def _agreeing(run: range, start: int, row_id_at: Callable[[int], int]) -> int:
+    """For how many places from `start` on the run holds: at least one, and not all."""
+    return bisect_left(range(len(run) - 1), True, 1, key=lambda at: row_id_at(start + at) != run[at])

@@ -23,6 +23,7 @@ FILLER = "x" * 200
 @pytest.fixture(autouse=True)
 def no_hints_yet(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(row_hints, "_room", row_hints._Room())
+    monkeypatch.setattr(row_hints, "PAUSE_READS", 0)
 
 
 def loaded(numbers: Iterable[int]) -> TestSession:
@@ -88,3 +89,28 @@ def test_hints_are_bounded(apart: int, blocks_max: int, blocks: int, monkeypatch
     session.execute("alter table t add primary key (id)")
     seeks(session, numbers, monkeypatch)
     assert row_hints._room._blocks_count == blocks
+
+
+def test_who_reads_little_learns_little(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(row_hints, "PAUSE_READS", 5)
+    session = loaded(range(0, ROWS * 8, 8))
+    session.execute("alter table t add primary key (id)")
+    seeks(session, range(0, 12 * 256, 256), monkeypatch)
+    assert row_hints._room._blocks_count == 2
+
+
+@pytest.mark.parametrize("numbers", [range(512), range(511, -1, -1), [*range(100, 512), *range(100)]])
+def test_rows_that_came_in_order_need_no_pause(numbers: Iterable[int], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(row_hints, "PAUSE_READS", 1000)
+    session = loaded(numbers)
+    session.execute("alter table t add primary key (id)")
+    assert seeks(session, numbers, monkeypatch) == 512 + 2
+
+
+def test_a_wrong_guess_finds_the_right_row() -> None:
+    numbers = [*range(256)]
+    numbers[5], numbers[9] = 9, 5
+    session = loaded(numbers)
+    session.execute("alter table t add primary key (id); delete from t where id = 7")
+    found = [session.execute(f"select id, length(note) from t where id = {number}") for number in (1, 5, 7, 9, 5)]
+    assert found == [[["1", "200"]], [["5", "200"]], [], [["9", "200"]], [["5", "200"]]]
