@@ -67,7 +67,7 @@ class Client:
         self.limits = Limits(self.settings, self.block, self.tasks, connection, files)
         self.replies = Replies(connection, self.settings, self.context)
         self.lock_wait = LockWait(self.settings, self.context)
-        self.turns = Turns(gateway.claims, self.lock_wait, self.block, self.tasks, connection)
+        self.turns = Turns(gateway.claims, self.lock_wait, self.block, self.tasks, connection, self.context.notices)
         self.runner = Runner(self, self.block, self.context, self.limits, self.turns)
         self.statements = Statements(gateway, self.block, self.context)
         self.portals = Portals(self.block, self.runner)

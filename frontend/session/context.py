@@ -18,6 +18,7 @@ from frontend.rights import Principal, denied
 from frontend.session import identity
 from frontend.session.block import MODES
 from frontend.session.clock import postgres_now
+from frontend.session.notices import Notices
 from frontend.system.registry import SYSTEM_SCHEMAS
 from frontend.wire import messages
 from storage.catalog import Role, is_temporary
@@ -62,7 +63,7 @@ class SessionContext:
     __slots__ = (
         "_bytea_output", "_date_style", "_extra_float_digits", "_first_schema", "_interval_style", "_path", "_path_key",
         "_principal", "_scope", "_scope_key", "_settings_version", "transaction_us", "_zone", "block", "connection", "gateway",
-        "login_role_oid", "random", "role_oid", "sequences", "session_role_oid", "settings", "statement_us", "system",
+        "login_role_oid", "notices", "random", "role_oid", "sequences", "session_role_oid", "settings", "statement_us", "system",
     )  # fmt: skip
 
     system: SystemInformation
@@ -77,6 +78,7 @@ class SessionContext:
         role: int,
     ) -> None:
         self.connection = connection
+        self.notices = Notices(connection)
         self.gateway = gateway
         self.settings = settings
         self.block = block
@@ -417,4 +419,4 @@ class SessionContext:
         severity = notice.severity
         least = _NOTICE_LEVELS.get(self.settings.get("client_min_messages") or "notice", 6)
         if severity == "INFO" or _SEVERITY_LEVELS.get(severity, 6) >= least:
-            self.connection.send(messages.notice_response(notice))
+            self.notices.send(messages.notice_response(notice))

@@ -7,7 +7,7 @@
     until_committed(run)     a statement that is a transaction of its own: run, COMMIT; again, if another region was faster
 
 Nothing of a statement's answer may be told before `settle` returns. What it has claimed stays with it from one try to the next, so that each try
-gets further. Notices, and values drawn from sequences, come anew with each try.
+gets further. Values drawn from sequences come anew with each try; notices do not (`notices.py`).
 
 A plan whose work is bounded cannot be overtaken between its snapshot and its writes, since nobody else runs in between; `Runner` therefore runs
 it without any of this, and comes here only where it has met a claim.
@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from frontend.offload.tasks import TaskRunner
     from frontend.session.block import TransactionBlock
     from frontend.session.lock_wait import LockWait
+    from frontend.session.notices import Notices
     from frontend.wire.session_contract import Connection
 
 AGAIN_SECONDS_MAX = 30.0
@@ -45,16 +46,23 @@ Work = Generator[Signal, None, Any]
 class Turns:
     """Of one session."""
 
-    __slots__ = ("_block", "_claims", "_connection", "_lock_wait", "_tasks", "_waited_for")
+    __slots__ = ("_block", "_claims", "_connection", "_lock_wait", "_notices", "_tasks", "_waited_for")
 
     def __init__(
-        self, claims: Claims, lock_wait: LockWait, block: TransactionBlock, tasks: TaskRunner, connection: Connection
+        self,
+        claims: Claims,
+        lock_wait: LockWait,
+        block: TransactionBlock,
+        tasks: TaskRunner,
+        connection: Connection,
+        notices: Notices,
     ) -> None:
         self._claims = claims
         self._lock_wait = lock_wait
         self._block = block
         self._tasks = tasks
         self._connection = connection
+        self._notices = notices
         self._waited_for: list[Claimed] = []  # by the running statement
 
     def settle(self, work: Callable[[], Work]) -> Work:
@@ -71,18 +79,23 @@ class Turns:
         if self._block.transaction is not None:
             self._block.transaction.stays_in_node = False
         began = perf_counter()
-        while True:
-            try:
-                result = yield from work()
-            except (KeyIsBusy, SqlError) as end:
-                busy = self.in_the_way(end)
-                if busy is None:
-                    raise
-                yield from self.after(busy)
-            else:
-                if not (yield from self.is_overtaken(began)):
-                    self.release_unneeded()
-                    return result
+        notices_count = self._notices.count
+        try:
+            while True:
+                try:
+                    result = yield from work()
+                except (KeyIsBusy, SqlError) as end:
+                    busy = self.in_the_way(end)
+                    if busy is None:
+                        raise
+                    yield from self.after(busy)
+                else:
+                    if not (yield from self.is_overtaken(began)):
+                        self.release_unneeded()
+                        return result
+                self._notices.begin_again(notices_count)
+        finally:
+            self._notices.end_statement()
 
     def in_the_way(self, end: BaseException) -> KeyIsBusy | None:
         """What a statement that has ended so has to wait for before it runs again; None: that is its end."""
@@ -219,21 +232,26 @@ class Turns:
         """
         block = self._block
         give_up = perf_counter() + AGAIN_SECONDS_MAX
-        while True:
-            if has_lost:
-                block.begin_again()
-            block.is_alone = True
-            try:
-                result = yield from run()
-            finally:
-                block.is_alone = False
-            may_repeat = block.transaction is not None and not block.transaction.told
-            block.may_begin_again = False
-            try:
-                yield from self.commit()
-            except SqlError:
-                if not (may_repeat and block.may_begin_again) or perf_counter() > give_up:
-                    raise
-                has_lost = True
-            else:
-                return result
+        notices_count = self._notices.count
+        try:
+            while True:
+                if has_lost:
+                    block.begin_again()
+                block.is_alone = True
+                try:
+                    result = yield from run()
+                finally:
+                    block.is_alone = False
+                may_repeat = block.transaction is not None and not block.transaction.told
+                block.may_begin_again = False
+                try:
+                    yield from self.commit()
+                except SqlError:
+                    if not (may_repeat and block.may_begin_again) or perf_counter() > give_up:
+                        raise
+                    has_lost = True
+                else:
+                    return result
+                self._notices.begin_again(notices_count)
+        finally:
+            self._notices.end_statement()

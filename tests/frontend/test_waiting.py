@@ -94,6 +94,19 @@ CASES: dict[str, tuple[str, int, tuple[bytes, ...]]] = {
             query("select * from t order by a"),
         ),
     ),
+    "a definition tells its notice once, and the next one its own": (
+        "update t set c = 0 where a = 2",
+        2,
+        (
+            query("alter table t add column if not exists a int, add column d int"),
+            query("alter table t add column if not exists a int"),
+        ),
+    ),
+    "a block tells equal notices as often as it raises them": (
+        "update t set c = 0 where a = 2",
+        1,
+        (query("do $$ begin raise notice 'x'; raise notice 'x'; update t set c = 1; raise notice 'x'; end $$"),),
+    ),
     "copy out of what is updated": (
         "update t set c = 0 where a = 2",
         2,
