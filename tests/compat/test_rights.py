@@ -130,6 +130,9 @@ def test_a_right_that_is_taken_away_is_gone_at_once(boreal: Server) -> None:
         for _ in range(3):
             assert reader.execute("SELECT a FROM rv_t WHERE a = %s", (1,), prepare=True).fetchall() == [(1,)]
         reader.execute("SAVEPOINT s")
+        ((granted,),) = reader.execute("SHOW boreal.snapshot").fetchall()
+        past = f"SELECT a FROM rv_t AS OF SYSTEM TIME {granted}".encode()
+        assert administrator.execute(past).fetchall() == [(1,)]
         administrator.execute("REVOKE SELECT ON rv_t FROM rv_reader")
         for parameters in ((1,), None):
             with pytest.raises(psycopg.errors.InsufficientPrivilege):
@@ -138,7 +141,7 @@ def test_a_right_that_is_taken_away_is_gone_at_once(boreal: Server) -> None:
             reader.execute("ROLLBACK TO s")
         reader.execute("ROLLBACK")
         with pytest.raises(psycopg.errors.InsufficientPrivilege):
-            reader.execute("SELECT a FROM rv_t AS OF SYSTEM TIME '-0.01s'")
+            reader.execute(past)
         administrator.execute("DROP TABLE rv_t; DROP ROLE rv_reader")
 
 
