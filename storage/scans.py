@@ -135,45 +135,8 @@ class Scan:
         return found
 
     def fetch_rows(self, limit: int, decode: Callable[[bytes], list[Any]]) -> list[list[Any]]:
-        """Like `fetch`, giving decoded rows only: the loop of full scans and aggregates."""
-        if self._fronts is not None:
-            return [decode(value) for _, value in self.fetch(limit)]
-        high, suffix, last = self._high, self._suffix, self._last
-        found: list[list[Any]] = []
-        append = found.append
-        skipped = deleted = 0
-        self.done = True
-        for stored, value in self._items:
-            if stored >= high:
-                self._items = _END
-                break
-            key = stored[:-8]
-            if key == last or stored[-8:] < suffix:
-                skipped += 1
-                if skipped > SKIP_LIMIT:
-                    self._items = self._database.items(from_key=key + (b"\xff" * 9 if key == last else suffix))
-                    self.done = False
-                    break
-                continue
-            last = key
-            skipped = 0
-            if value:
-                append(decode(value))
-                if len(value) > ROOM_BYTES:
-                    limit -= len(value) // ROOM_BYTES
-                if len(found) >= limit:
-                    self.done = False
-                    break
-            else:
-                deleted += 1
-                if deleted > TOMBSTONE_LIMIT:
-                    self.done = False
-                    break
-        else:
-            if self._items is not _END:
-                raise damage(self._database, last or self._low)
-        self._last = last
-        return found
+        """Like `fetch`, giving decoded rows only."""
+        return [decode(value) for _, value in self.fetch(limit)]
 
 
 class ReverseScan:
