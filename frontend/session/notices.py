@@ -17,19 +17,15 @@ REMEMBERED_MAX = 100
 
 
 class Notices:
-    """Of one session.
+    """Of one session."""
 
-    Attributes:
-        count: how many have been sent.
-    """
-
-    __slots__ = ("_connection", "_latest", "_sent_before", "count")
+    __slots__ = ("_connection", "_count", "_latest", "_sent_before")
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
         self._latest: deque[int] = deque(maxlen=REMEMBERED_MAX)  # hashes, since a notice may be large
         self._sent_before: list[int] = []  # by earlier tries of the running statement, and not yet met in this one
-        self.count = 0
+        self._count = 0
 
     def send(self, message: bytes) -> None:
         """Send a NoticeResponse, unless an earlier try has."""
@@ -38,12 +34,16 @@ class Notices:
             self._sent_before.remove(digest)
             return
         self._latest.append(digest)
-        self.count += 1
+        self._count += 1
         self._connection.send(message)
 
-    def begin_again(self, count: int) -> None:
-        """The statement runs again. `count` notices had been sent when it first began."""
-        self._sent_before = [*self._latest][count - self.count :] if count < self.count else []
+    def mark(self) -> int:
+        """Where a statement's notices begin. One that has lost its COMMIT has sent some already."""
+        return self._count - len(self._sent_before)
+
+    def begin_again(self, mark: int) -> None:
+        """The statement that began at `mark` runs again."""
+        self._sent_before = [*self._latest][mark - self._count :] if mark < self._count else []
 
     def end_statement(self) -> None:
         """Whatever comes from now on is new."""

@@ -79,7 +79,7 @@ class Turns:
         if self._block.transaction is not None:
             self._block.transaction.stays_in_node = False
         began = perf_counter()
-        notices_count = self._notices.count
+        notices_mark = self._notices.mark()
         try:
             while True:
                 try:
@@ -93,7 +93,7 @@ class Turns:
                     if not (yield from self.is_overtaken(began)):
                         self.release_unneeded()
                         return result
-                self._notices.begin_again(notices_count)
+                self._notices.begin_again(notices_mark)
         finally:
             self._notices.end_statement()
 
@@ -232,7 +232,7 @@ class Turns:
         """
         block = self._block
         give_up = perf_counter() + AGAIN_SECONDS_MAX
-        notices_count = self._notices.count
+        notices_mark = self._notices.mark()
         try:
             while True:
                 if has_lost:
@@ -252,6 +252,6 @@ class Turns:
                     has_lost = True
                 else:
                     return result
-                self._notices.begin_again(notices_count)
+                self._notices.begin_again(notices_mark)
         finally:
             self._notices.end_statement()
