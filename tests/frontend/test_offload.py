@@ -478,5 +478,8 @@ def test_a_statement_writes_more_than_a_copy_may_keep(begin: str) -> None:
         returned = connection.execute("update t set b = 'y' where a < 2000 returning a").fetchall()
         assert sorted(returned) == [(number,) for number in range(2000)]
         assert metric(node, "boreal_copies_made_total") == made + 2
+        # Where rows are sent as they come, the statement has to stay in its copy: none may come twice.
+        returned = connection.execute("update t set b = repeat('z', 4000) where a > 18000 returning a").fetchall()
+        assert sorted(returned) == [(number,) for number in range(18001, 20001)]
         connection.execute("commit")
         assert connection.execute("select count(*), sum(length(b)) from t").fetchall() == [(20001, 2000 + 18001 * 4000)]

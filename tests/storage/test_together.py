@@ -199,3 +199,17 @@ def test_a_long_scan_does_not_see_a_loaded_row_that_was_deleted_before_it_began(
     assert _rest(scan) == [KEYS[0], KEYS[2]]
     del scan
     view.close()
+
+
+def test_a_layer_that_has_all_further_rows_does_not_show_those_that_it_deletes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(View, "_is_known", lambda view, prefix: True)
+    view = View(tmp_path / "view")
+    rows = [TABLES[0] + bytes([number]) for number in range(5)]
+    view.stage(1, [(key, b"", WriteKind.DELETE) if key == rows[3] else (key, b"row", WriteKind.INSERT) for key in rows])
+    view.publish(_event(1, [], part=1))
+    scan = view.store.scan_apart(TABLES[0], keys.successor(TABLES[0]), 10)
+    assert [key for key, _ in scan.fetch(1)] + _rest(scan) == [*rows[:3], rows[4]]
+    del scan
+    view.close()

@@ -114,3 +114,34 @@ def test_a_wrong_guess_finds_the_right_row() -> None:
     session.execute("alter table t add primary key (id); delete from t where id = 7")
     found = [session.execute(f"select id, length(note) from t where id = {number}") for number in (1, 5, 7, 9, 5)]
     assert found == [[["1", "200"]], [["5", "200"]], [], [["9", "200"]], [["5", "200"]]]
+
+
+def test_a_hint_follows_its_row(monkeypatch: pytest.MonkeyPatch) -> None:
+    session = loaded(range(256))
+    session.execute("alter table t add primary key (id)")
+    seeks(session, [1], monkeypatch)
+    session.execute("delete from t where id = 5; insert into t values ('again', 5)")
+    # The old place, the index and the new place; after that the new place alone.
+    assert [seeks(session, [5], monkeypatch) for _ in range(2)] == [3, 1]
+
+
+def test_a_serializable_transaction_does_not_read_where_a_wrong_hint_points(monkeypatch: pytest.MonkeyPatch) -> None:
+    session = loaded(range(256))
+    session.execute("alter table t add primary key (id)")
+    seeks(session, [1], monkeypatch)
+    session.execute("delete from t where id = 5")
+    session.begin()
+    session.transaction.serializable = True
+    assert session.execute("select note from t where id = 5") == []
+    read = [key for key in session.transaction.reads if key >= keys.prefix(FIRST_USER_STORAGE_ID, 0)]
+    assert [key[4:6] != bytes(2) for key in read] == [True], "the index's entry, and no row"
+
+
+def test_hints_make_room_for_what_is_read_now(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(row_hints, "BLOCKS_MAX", 1)
+    monkeypatch.setattr(row_hints, "MISSES_MAX", 3)
+    session = loaded(range(512))
+    session.execute("alter table t add primary key (id)")
+    seeks(session, [1], monkeypatch)
+    # Three reads find no room, the fourth learns the block.
+    assert [seeks(session, [300], monkeypatch) for _ in range(5)] == [2, 2, 2, 2, 1]
