@@ -385,16 +385,18 @@ def test_judges_like_the_definition(
 class Renewal:
     """`Adjudicator.renewed`, a step at a time."""
 
-    def __init__(self, steps: Generator[None, None, int]) -> None:
+    def __init__(self, steps: Generator[None, None, int], brute: Brute) -> None:
         self.steps = steps
+        self.brute = brute
         self.snapshot: int | None = None
+        self.ended_ts = 0  # of the last commit before its last step
 
     def step(self) -> None:
         if self.snapshot is None:
             try:
                 next(self.steps)
             except StopIteration as end:
-                self.snapshot = end.value
+                self.snapshot, self.ended_ts = end.value, self.brute.commit_ts
 
     def finish(self) -> int:
         while self.snapshot is None:
@@ -409,7 +411,7 @@ def test_a_renewed_snapshot_is_as_good_as_the_old_one(
     history: list[tuple[Proposal, int]], bulk: int, keeps: bool, in_fragments: bool, chance: Random
 ) -> None:
     """Proposals look again, a few keys at a time, while others are judged. Then they have the outcome that the definition gives for their own snapshot, without
-    any window; where what they need was forgotten, they may be too old."""
+    any window; where what they need was forgotten, they may be too old. So is one that waits for a whole window after it has looked."""
     brute = Brute(window_us=1 << 60, bulk_keys_max=bulk)
     adjudicator = Adjudicator(window_us=100, bulk_keys_max=bulk)
     if keeps:
@@ -421,8 +423,11 @@ def test_a_renewed_snapshot_is_as_good_as_the_old_one(
         header.snapshot = renewal.finish()
         verdict = adjudicator.judge(header, timestamp, staged)
         before = brute.position, brute.commit_ts
+        horizon = max(timestamp, brute.commit_ts + 1) - adjudicator.window_us
+        is_overdue = any(renewal.ended_ts < ts <= horizon for ts, _ in brute.log)
         expected = brute.judge(original, timestamp)
-        if verdict.outcome is Outcome.TOO_OLD and not (keeps and expected is Outcome.COMMITTED):
+        assert verdict.outcome is Outcome.TOO_OLD or not is_overdue
+        if verdict.outcome is Outcome.TOO_OLD and (is_overdue or not (keeps and expected is Outcome.COMMITTED)):
             if expected is Outcome.COMMITTED:
                 brute.position, brute.commit_ts = before
                 brute.log.pop()
@@ -440,7 +445,7 @@ def test_a_renewed_snapshot_is_as_good_as_the_old_one(
                 header, staged = msgspec.structs.replace(proposal), None
             header.ranges, header.dependencies = proposal.ranges, proposal.dependencies
             header.catalog_changes = proposal.catalog_changes
-            waiting.append((proposal, header, staged, Renewal(adjudicator.renewed(header, staged))))
+            waiting.append((proposal, header, staged, Renewal(adjudicator.renewed(header, staged), brute)))
             for _, _, _, renewal in waiting:
                 if chance.random() < 0.5:
                     renewal.step()
