@@ -22,7 +22,10 @@ FILLER = "x" * 200
 
 @pytest.fixture(autouse=True)
 def no_hints_yet(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(row_hints, "_room", row_hints._Room())
+    room = row_hints._Room()
+    # A node's cached plans keep hints alive. These sessions cache none, so any garbage collection would take the hints away.
+    monkeypatch.setattr(room, "hints", {})
+    monkeypatch.setattr(row_hints, "_room", room)
     monkeypatch.setattr(row_hints, "PAUSE_READS", 0)
 
 
