@@ -110,7 +110,6 @@ OLD, NEW = [("old",)], [("new",)]
 
 def test_times(connection: Connection, written: tuple[int, datetime, int, datetime]) -> None:
     _, then, _, later = written
-    seconds = (datetime.now(UTC) - then).total_seconds()
     microseconds = int(then.timestamp()) * 1_000_000 + then.microsecond
     for argument in (
         f"'{then.isoformat()}'",
@@ -132,10 +131,21 @@ def test_times(connection: Connection, written: tuple[int, datetime, int, dateti
         "'-0s'",
     ):
         assert rows(connection, f"select b from t as of system time {argument}") == NEW, argument
-    connection.execute("update t set b = 'newer'")
-    seconds = (datetime.now(UTC) - later).total_seconds() - 0.15
-    assert rows(connection, f"select b from t as of system time '-{seconds}s'") == NEW
-    assert rows(connection, "select b from t as of system time now()") == [("newer",)]
+
+
+def test_an_interval_counts_back_from_now(connection: Connection, written: tuple[int, datetime, int, datetime]) -> None:
+    """The node reads its clock later than the test. A round counts only if that delay was shorter than the version lived."""
+    for lived_seconds in (0.1, 1, 10, 60):
+        connection.execute("update t set b = 'old'")
+        then = moment()
+        time.sleep(lived_seconds)
+        connection.execute("update t set b = 'new'")
+        asked = datetime.now(UTC)
+        found = rows(connection, f"select b from t as of system time '-{(asked - then).total_seconds()}s'")
+        if (datetime.now(UTC) - asked).total_seconds() < lived_seconds:
+            break
+    assert found == OLD
+    assert rows(connection, "select b from t as of system time now()") == NEW
 
 
 def test_time_zone_of_the_session_counts(connection: Connection, written: tuple[int, datetime, int, datetime]) -> None:
