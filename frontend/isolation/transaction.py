@@ -673,6 +673,7 @@ class Transaction:
         self.catalog_changes.clear()
         self.reads.clear()
         self.ranges.clear()
+        self.table_locks = None
         self._txid = 0
         self.proposed = False
         self.snapshot = snapshot

@@ -3,6 +3,9 @@
     pg_advisory_lock        counts for the session      ──pg_advisory_unlock, the end of the session──▶ given up
     pg_advisory_xact_lock   counts for the transaction  ──its end, or ROLLBACK TO a savepoint before──▶ given up
 
+A statement that runs again begins with the locks that it began with. One that it has really given up stays free, since others may have it by now; giving it back
+succeeds once more.
+
 Both may have the same lock; it is free when nothing counts any more. What others have to wait for is `frontend.gateway.advisory_locks`.
 """
 
@@ -68,7 +71,8 @@ class SessionLocks:
         self._block = block
         self._tasks = tasks
         self._held: dict[_Name, _Held] = {}
-        self._taken: list[tuple[_Held, bool]] = []  # by this transaction, in order; whether for the transaction only
+        self._taken: list[_Held] = []  # for this transaction, in order
+        self._given_up: dict[_Name, int] = {}  # how often, by earlier tries of the running statement
         self._is_closed = False
 
     # ── taking ─────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -88,9 +92,10 @@ class SessionLocks:
             held = self._held[name] = _Held(name, ticket)
         if in_transaction:
             held.transaction_count += 1
+            self._taken.append(held)
         else:
+            self._remember(name)
             held.session_count += 1
-        self._taken.append((held, in_transaction))
         self._block.join()
         return True
 
@@ -160,9 +165,15 @@ class SessionLocks:
 
     def give_back(self, key: AdvisoryKey, *, is_shared: bool) -> Steps[bool]:
         """Once what was taken for the session; False: there is nothing."""
-        held = self._held.get((key, is_shared))
+        name = key, is_shared
+        held = self._held.get(name)
         if held is None or not held.session_count:
-            return False
+            if not self._given_up.get(name):
+                return False
+            self._remember(name)
+            self._given_up[name] -= 1
+            return True
+        self._remember(name)
         held.session_count -= 1
         if not held.transaction_count and not held.session_count:
             yield from self._leave([held])
@@ -170,6 +181,9 @@ class SessionLocks:
 
     def give_all_back(self) -> Steps[None]:
         """All that was taken for the session."""
+        for name in {*self._held, *self._given_up}:
+            self._remember(name)
+        self._given_up.clear()
         for held in self._held.values():
             held.session_count = 0
         yield from self._leave([held for held in self._held.values() if not held.transaction_count])
@@ -218,6 +232,27 @@ class SessionLocks:
             )
         )
 
+    # ── statements that run again ──────────────────────────────────────────────────────────────────────────────────
+
+    def begin_statement(self) -> None:
+        """A new statement begins, not another try of the last one."""
+        self._given_up.clear()
+
+    def _remember(self, name: _Name) -> None:
+        """The running statement is about to take or give back a lock of the session's."""
+        if name not in self._block.restorers:
+            held = self._held.get(name)
+            counts = 0 if held is None else held.session_count, self._given_up.get(name, 0)
+            self._block.restorers[name] = partial(self._restore, name, held, *counts)
+
+    def _restore(self, name: _Name, before: _Held | None, count: int, given_up_count: int) -> None:
+        held = self._held.get(name)
+        is_kept = held is before
+        self._given_up[name] = given_up_count if is_kept else given_up_count + count
+        if held is not None:
+            held.session_count = count if is_kept else 0
+            self._drop_unused(held)
+
     # ── transactions (`frontend.session.block.Participant`) ────────────────────────────────────────────────────────
 
     def mark(self) -> int:
@@ -227,18 +262,9 @@ class SessionLocks:
     def rollback_to(self, mark: int) -> None:
         """See `Participant`. Others hear of it a little later, where they have to."""
         undone, self._taken[mark:] = self._taken[mark:], []
-        for held, in_transaction in undone:
-            if in_transaction:
-                held.transaction_count -= 1
-                self._drop_unused(held)
-
-    def undo(self, mark: int) -> None:
-        """See `Participant`. What was taken for the session goes as well, unless it has been given back since."""
-        for held, in_transaction in self._taken[mark:]:
-            if not in_transaction and held.session_count:
-                held.session_count -= 1
-                self._drop_unused(held)
-        self.rollback_to(mark)
+        for held in undone:
+            held.transaction_count -= 1
+            self._drop_unused(held)
 
     def _drop_unused(self, held: _Held) -> None:
         if not held.transaction_count and not held.session_count and self._held.get(held.name) is held:

@@ -18,7 +18,9 @@ HOT PATH. `current`, `commit`, `_decided`, `_end`: nothing but a callback waits 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator, Hashable, Iterator
+from contextlib import contextmanager
+from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
@@ -84,9 +86,6 @@ class Participant(Protocol):
     def rollback_to(self, mark: int) -> None:
         """Nothing of what it was asked for since is to be done."""
 
-    def undo(self, mark: int) -> None:
-        """The same for a statement that is going to run again, of which nothing may remain."""
-
     def proposing(self) -> None:
         """The journal is about to decide the transaction."""
 
@@ -116,11 +115,14 @@ class TransactionBlock:
         temporary: the session's temporary objects; None as long as it has made none.
         serializable, read_only, movable: modes; `movable` is READ COMMITTED.
         default_modes: the same three of transactions that say nothing.
-        is_used: modes were set or savepoints made, which the next transaction must not inherit.
+        is_used: something was set that the next transaction must not inherit (`forget`).
         deferred: checks of constraints for COMMIT; constraints_deferred: what SET CONSTRAINTS said, replaced when it says more.
         savepoints: the one stack of them.
         implicit_several: the transaction is several statements of one Query message, outside of BEGIN.
+        in_do: the running statement is a DO, and runs statements of its own.
         is_alone: the running statement ends the transaction, whatever it does.
+        restorers: what the running statement has changed of the session, and how to put it back before the statement runs again.
+            Whoever changes something adds one first, unless one of that name is there.
         has_ended: COMMIT or ROLLBACK has just ended it.
         is_committing: a COMMIT is under way; if it fails the block is over.
         as_of: the snapshot that AS OF has fixed, None where it has not.
@@ -134,8 +136,8 @@ class TransactionBlock:
     __slots__ = (
         "_deferred_before", "_done", "_draft_before", "_gateway", "_metadata", "_participants_before", "_proposed_at", "_provenance", "_reader", "_settings", "_store", "_told_catalog",
         "_told_version", "_view", "as_of", "constraints_deferred", "context", "counts", "default_modes", "deferred", "draft", "ended", "has_ended",
-        "has_participants", "implicit_several", "is_alone", "is_committing", "is_used", "may_begin_again", "movable", "newest", "oldest_cursor", "participants", "read_only",
-        "savepoints", "serializable", "snapshot_catalog", "status", "temporary", "transaction",
+        "has_participants", "implicit_several", "in_do", "is_alone", "is_committing", "is_used", "may_begin_again", "movable", "newest", "oldest_cursor", "participants", "read_only",
+        "restorers", "savepoints", "serializable", "snapshot_catalog", "status", "temporary", "transaction",
     )  # fmt: skip
 
     context: TransactionContext
@@ -168,6 +170,8 @@ class TransactionBlock:
         self._draft_before: DraftMark | None = None
         self._deferred_before = 0
         self._participants_before: tuple[int, ...] | None = None
+        self.restorers: dict[Hashable, Callable[[], None]] = {}
+        self.in_do = False
         self.forget()
 
     def forget(self) -> None:
@@ -193,6 +197,11 @@ class TransactionBlock:
     def in_block(self) -> bool:
         """Inside BEGIN … COMMIT."""
         return self.status != "I"
+
+    @property
+    def has_several(self) -> bool:
+        """Whether other statements may follow in this transaction: inside BEGIN … COMMIT, in one Query message, or in a DO."""
+        return self.status != "I" or self.implicit_several or self.in_do
 
     @property
     def newest_catalog(self) -> Catalog:
@@ -327,6 +336,8 @@ class TransactionBlock:
         self._draft_before = self.draft.mark() if self.draft is not None else None
         self._deferred_before = len(self.deferred)
         self._participants_before = self._mark_participants() if self.has_participants else None
+        if self.restorers:
+            self.restorers.clear()
         if self.transaction is not None:  # one that begins now has nothing before it
             self.transaction.begin_statement()
 
@@ -338,7 +349,8 @@ class TransactionBlock:
         if self._gateway.claims.queues:
             self._gateway.claims.weakened(transaction)
         del self.deferred[self._deferred_before :]
-        self._undo_participants(self._participants_before, runs_again=True)
+        self._restore_session()
+        self._undo_participants(self._participants_before)
         if self._draft_before is None:
             self.draft = None
             transaction.catalog_changes.clear()
@@ -351,9 +363,36 @@ class TransactionBlock:
         assert transaction is not None
         self.draft = None
         self.deferred.clear()
-        self._undo_participants(None, runs_again=True)
+        self._restore_session()
+        self._undo_participants(None)
         transaction.begin_again(self._view.snapshot)
         self.snapshot_catalog = self.newest_catalog
+
+    def remember_settings(self) -> None:
+        """The running statement is about to change settings: if it runs again, it begins with those of now."""
+        if "settings" not in self.restorers:
+            self.restorers["settings"] = partial(self._restore_settings, self._settings.mark(), self.read_only)
+
+    def _restore_settings(self, mark: int, read_only: bool) -> None:
+        self._settings.rollback_to(mark)
+        if self.read_only != read_only:
+            assert self.transaction is not None
+            self.read_only = self.transaction.read_only = False
+
+    def _restore_session(self) -> None:
+        while self.restorers:
+            self.restorers.popitem()[1]()
+
+    @contextmanager
+    def running_do(self) -> Iterator[None]:
+        """One run of a DO. None of its statements is the transaction's last for sure: the next may read what it has written."""
+        was_alone = self.is_alone
+        self.in_do, self.is_alone = True, False
+        self.remember_settings()  # before its savepoints, which may go back further than its first SET
+        try:
+            yield
+        finally:
+            self.in_do, self.is_alone = False, was_alone
 
     def enter_past(self, snapshot: int) -> None:
         """Begin a transaction that reads at `snapshot` (commit timestamp, µs), at or after the view's horizon."""
@@ -458,7 +497,11 @@ class TransactionBlock:
             except KeyIsBusy:
                 self.deferred[:] = pending
                 raise
+        self.restorers.setdefault(
+            "constraints", partial(setattr, self, "constraints_deferred", self.constraints_deferred)
+        )
         self.constraints_deferred = said
+        self.is_used = True
 
     def join(self) -> None:
         """A participant will have something to do at the end."""
@@ -516,9 +559,7 @@ class TransactionBlock:
             else:
                 self.draft.restore(savepoint.draft)
         del self.savepoints[place + 1 :]
-        self._settings.rollback_to(savepoint.settings)
-        if self.read_only != savepoint.read_only:
-            self.read_only = transaction.read_only = False
+        self._restore_settings(savepoint.settings, savepoint.read_only)
         if self.status == "E":
             self.status = "T"
         return place
@@ -534,12 +575,9 @@ class TransactionBlock:
     def _mark_participants(self) -> tuple[int, ...]:
         return tuple([each.mark() for each in self.participants])
 
-    def _undo_participants(self, marks: tuple[int, ...] | None, *, runs_again: bool = False) -> None:
+    def _undo_participants(self, marks: tuple[int, ...] | None) -> None:
         for participant, mark in zip(self.participants, marks or (0,) * len(self.participants), strict=True):
-            if runs_again:
-                participant.undo(mark)
-            else:
-                participant.rollback_to(mark)
+            participant.rollback_to(mark)
 
     def _find(self, name: str) -> int:
         for place in range(len(self.savepoints) - 1, -1, -1):
@@ -722,7 +760,7 @@ class TransactionBlock:
             self.has_participants = False
             for participant in self.participants:
                 participant.ended(committed=committed)
-        if self.status != "I" or self.is_used:
+        if self.status != "I" or self.is_used or self.implicit_several or self.deferred:
             self.status = "I"
             self.forget()
         self.ended(committed)

@@ -174,7 +174,7 @@ def _set_transaction(client: Client, node: syntax_commands.SetTransaction, argum
         raise SqlError(
             "0A000", "AS OF is not possible in SET SESSION CHARACTERISTICS", position=modes.as_of.position or None
         )
-    if client.block.in_block or client.block.implicit_several:
+    if client.block.has_several:
         yield from transaction_commands.read_in_past(client, modes)
     return CommandResult("SET")
 
@@ -383,7 +383,7 @@ def _run_ddl(client: Client, node: syntax.Statement, text: str, arguments: Argum
 
 
 def _lock(client: Client, node: syntax_commands.Lock, arguments: Arguments) -> Steps:
-    if not client.block.in_block and not client.block.implicit_several:
+    if not client.block.has_several:
         raise SqlError("25P01", "LOCK TABLE can only be used in transaction blocks")
     tables: dict[int, Table] = {}
     for target in node.targets:

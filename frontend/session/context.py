@@ -338,6 +338,7 @@ class SessionContext:
         if inside is not None:
             inside.ask("set_parameter", name, value, is_local)
         lowered, block = name.lower(), self.block
+        block.remember_settings()
         if lowered in MODES:
             value = block.set_mode(lowered, value)
             is_local = True  # ends with the transaction, however it was set
@@ -370,13 +371,20 @@ class SessionContext:
 
     def current_sequence_value(self, sequence_oid: int) -> int:
         self._require_sequence(sequence_oid, "rU")
+        self._remember_sequences()
         return self.sequences.current_value(sequence_oid, self.sequence_catalog(sequence_oid))
 
     def last_sequence_value(self) -> int:
+        self._remember_sequences()
         sequences = self.sequences
         value = sequences.last_value(self.catalog)
         self._require_sequence(sequences.last_sequence, "rU")
         return value
+
+    def _remember_sequences(self) -> None:
+        """A statement that runs again finds the same currval and lastval, whatever it draws from now on. What it has drawn before, it draws again."""
+        if self.gateway.copies.inside is None and "sequences" not in self.block.restorers:
+            self.block.restorers["sequences"] = self.sequences.restorer()
 
     def set_sequence_value(self, sequence_oid: int, value: int, is_called: bool) -> int:
         self._require_sequence(sequence_oid, "w")

@@ -35,12 +35,7 @@ def find(client: Client, name: str) -> Portal:
 
 def declare(client: Client, node: syntax_commands.DeclareCursor, arguments: Arguments) -> Generator[Signal, None, None]:
     """DECLARE name CURSOR FOR query."""
-    if (
-        not node.hold
-        and not client.block.in_block
-        and not client.block.implicit_several
-        and client.block.transaction is None
-    ):
+    if not node.hold and not client.block.has_several and client.block.transaction is None:
         raise SqlError("25P01", "DECLARE CURSOR can only be used in transaction blocks")
     if node.name in client.portals.by_name:
         raise SqlError("42P03", f'cursor "{node.name}" already exists')

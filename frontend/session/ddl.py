@@ -10,9 +10,10 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterator
 from typing import TYPE_CHECKING, Any
 
-from frontend.errors import SqlError, unsupported
+from frontend.errors import unsupported
 from frontend.offload.tasks import TICK, Signal
 from frontend.safepoints import FOR_LATER
+from frontend.session.transaction_commands import require_alone
 from frontend.sql.ddl import (
     alter,
     comments,
@@ -166,7 +167,7 @@ def run_statement(environment: DdlEnvironment, statement: syntax.Statement) -> S
     return (yield from _HANDLERS[type(statement)](environment, statement))
 
 
-def _refuse_in_block(statement: syntax.Statement) -> None:
+def _require_alone(client: Client, statement: syntax.Statement) -> None:
     """25001 for what PostgreSQL does in several transactions: programs shall not come to rely on more."""
     match statement:
         case syntax_commands.Vacuum(analyze_only=False):
@@ -187,15 +188,14 @@ def _refuse_in_block(statement: syntax.Statement) -> None:
             name = "CLUSTER"
         case _:
             return
-    raise SqlError("25001", f"{name} cannot run inside a transaction block")
+    require_alone(client, name)
 
 
 def execute_ddl(
     client: Client, statement: syntax.Statement, text: str, environment: SessionEnvironment
 ) -> Generator[Signal, None, str]:
     """Run a DDL statement of a session; `text` is the statement's source, for error positions and event provenance."""
-    if client.block.in_block or client.block.implicit_several:
-        _refuse_in_block(statement)
+    _require_alone(client, statement)
     steps = run_statement(environment, statement)
     try:
         while True:

@@ -9,17 +9,20 @@ The outermost savepoint is there only so that what is written can be undone at a
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from frontend.errors import SqlError, unsupported
 from frontend.functions.rendering import output_text
 from frontend.gateway.plans import NO_ARGUMENTS, PLANNABLE, PlannedStatement
+from frontend.isolation.claims import KeyIsBusy
 from frontend.offload.tasks import TICK, Signal
 from frontend.sql.parser import procedural, syntax_commands
 from frontend.types import oids
 
 if TYPE_CHECKING:
     from frontend.session.client import Client
+    from frontend.session.prepared import PreparedStatement
     from frontend.sql.parser.statements import Parsed
     from frontend.sql.parser.syntax import Statement
 
@@ -60,7 +63,7 @@ def run(client: Client, node: syntax_commands.Do, command: Command) -> Steps:
     block = client.block
     block.savepoint(_SAVEPOINT)
     try:
-        yield from client.turns.settle(lambda: _Execution(client, command).block(body))
+        yield from client.turns.settle(lambda: _Execution(client, command).body(body))
     finally:
         if block.savepoints:  # a session that is ended has none any more
             block.release(_SAVEPOINT)
@@ -69,17 +72,25 @@ def run(client: Client, node: syntax_commands.Do, command: Command) -> Steps:
 class _Execution:
     """One run of a body."""
 
-    __slots__ = ("_client", "_command", "_located")
+    __slots__ = ("_client", "_command", "_has_waited", "_located")
 
     def __init__(self, client: Client, command: Command) -> None:
         self._client = client
         self._command = command
+        self._has_waited = False
         self._located: SqlError | None = None  # whose CONTEXT says where it was
+
+    def body(self, body: procedural.Block) -> Steps:
+        """All of it."""
+        block, prepared = self._client.block, self._client.statements.by_name
+        block.restorers["prepared"] = partial(_put_back, prepared, prepared.copy())
+        with block.running_do():
+            yield from self.block(body)
 
     def statements(self, statements: Sequence[procedural.Statement]) -> Steps:
         for statement in statements:
             try:
-                yield from self._statement(statement)
+                yield from self._in_turn(statement)
             except SqlError as error:
                 if error is not self._located:
                     self._located = error
@@ -109,6 +120,18 @@ class _Execution:
                 transaction.release(_SAVEPOINT)
         yield from self.statements(caught.statements)
 
+    def _in_turn(self, statement: procedural.Statement) -> Steps:
+        """A statement waits for others where it stands, so that handlers catch a lock timeout or a deadlock. After that the body runs again."""
+        try:
+            yield from self._statement(statement)
+        except (KeyIsBusy, SqlError) as end:
+            busy = self._client.turns.in_the_way(end)
+            if busy is None or self._has_waited:
+                raise
+            yield from self._client.turns.wait_for_all(busy)
+            self._has_waited = True
+            raise busy from None
+
     def _statement(self, statement: procedural.Statement) -> Steps:
         if isinstance(statement, procedural.Block):
             yield from self.block(statement)
@@ -128,6 +151,8 @@ class _Execution:
         try:
             if not isinstance(node, PLANNABLE):
                 yield from self._command(client, node, parsed.source)
+                if (transaction := client.block.current()).patient:
+                    client.turns.claim_definitions(transaction)
                 return
             planned = client.gateway.plan_inner(client.context, node, NO_ARGUMENTS)
             if discards or not planned.columns:
@@ -191,6 +216,11 @@ class _Execution:
             raise SqlError("P0001", message)
         sqlstate = "01000" if statement.severity == "WARNING" else "00000"
         client.context.send(SqlError(sqlstate, message, context=_where(statement), severity=statement.severity))
+
+
+def _put_back(prepared: dict[str, PreparedStatement], before: dict[str, PreparedStatement]) -> None:
+    prepared.clear()
+    prepared.update(before)
 
 
 def _handler(block: procedural.Block, error: SqlError) -> procedural.Handler | None:

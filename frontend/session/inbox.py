@@ -78,10 +78,6 @@ class SessionInbox:
         """See `Participant`."""
         del self._changes[mark:]
 
-    def undo(self, mark: int) -> None:
-        """See `Participant`."""
-        self.rollback_to(mark)
-
     def proposing(self) -> None:
         """See `Participant`."""
         self._hear(self.channels.keys() | {channel for channel, listens in self._changes if listens})

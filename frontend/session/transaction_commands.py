@@ -25,11 +25,13 @@ def require_alone(client: Client, what: str) -> None:
     """25001 for commands that cannot be undone with the rest of a transaction."""
     if client.block.in_block or client.block.implicit_several:
         raise SqlError("25001", f"{what} cannot run inside a transaction block")
+    if client.block.in_do:
+        raise SqlError("25001", f"{what} cannot be executed from a function")
 
 
 def warn_outside_block(client: Client, what: str) -> None:
     """The warning for what has no lasting effect, because the transaction is only this statement."""
-    if not client.block.in_block and not client.block.implicit_several:
+    if not client.block.has_several:
         client.context.send(SqlError("25P01", f"{what} can only be used in transaction blocks", severity="WARNING"))
 
 
@@ -185,7 +187,7 @@ def set_constraints(client: Client, node: syntax_commands.SetConstraints) -> Gen
     if node.constraints:
         named = [oid for name in node.constraints for oid in _constraint_oids(client, name, node.deferred)]
         said = dict.fromkeys(named, node.deferred)
-    if client.block.in_block or client.block.implicit_several:
+    if client.block.has_several:
         for _ in client.block.defer_constraints(said):
             yield TICK
 

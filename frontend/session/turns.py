@@ -7,7 +7,8 @@
     until_committed(run)     a statement that is a transaction of its own: run, COMMIT; again, if another region was faster
 
 Nothing of a statement's answer may be told before `settle` returns. What it has claimed stays with it from one try to the next, so that each try
-gets further. Values drawn from sequences come anew with each try; notices do not (`notices.py`).
+gets further. Values drawn from sequences come anew with each try; notices do not (`notices.py`). What a try has changed of the session is put
+back (`TransactionBlock.restorers`).
 
 A plan whose work is bounded cannot be overtaken between its snapshot and its writes, since nobody else runs in between; `Runner` therefore runs
 it without any of this, and comes here only where it has met a claim.
@@ -74,6 +75,8 @@ class Turns:
         Raises:
             SqlError: what `work` raises; 40P01, 55P03; 40001, the transaction has lost to another region.
         """
+        if self._block.in_do:
+            return (yield from work())  # the DO is the statement, and runs again as a whole
         self._block.look_again()
         self._block.begin_statement()
         if self._block.transaction is not None:
@@ -140,10 +143,14 @@ class Turns:
         block = self._block
         if transaction.told:
             return False  # COMMIT decides
-        for oid in sorted(transaction.catalog_changes):
-            if oid in block.snapshot_catalog.objects and not is_temporary(oid):
-                self._claims.require(oid, transaction, UPDATE)
+        self.claim_definitions(transaction)
         return transaction.snapshot != block.newest_snapshot and block.foresee() is not None
+
+    def claim_definitions(self, transaction: Transaction) -> None:
+        """Keep writers off what a patient transaction has altered or dropped; KeyIsBusy where some are at work."""
+        for oid in sorted(transaction.catalog_changes):
+            if oid in self._block.snapshot_catalog.objects and not is_temporary(oid):
+                self._claims.require(oid, transaction, UPDATE)
 
     def after(self, busy: KeyIsBusy) -> Generator[Signal, None, None]:
         """Undo the running statement, and go on when it may begin again."""
@@ -160,16 +167,22 @@ class Turns:
         if isinstance(busy, WritesTooMuch):
             transaction.stays_in_node = True
         else:
-            self._waited_for.append(busy.key)
-            yield from self.wait(busy)
+            yield from self.wait_for_all(busy)
+        block.look_again()
+        block.begin_statement()
+
+    def wait_for_all(self, busy: KeyIsBusy) -> Generator[Signal, None, None]:
+        """`wait`, also for what the running statement is known to need after that."""
+        transaction = self._block.transaction
+        assert transaction is not None
+        self._waited_for.append(busy.key)
+        yield from self.wait(busy)
         for place, (key, strength) in enumerate(busy.then):
             if not place % CLAIMED_AT_ONCE:
                 yield TICK
             if not self._claims.take(key, transaction, strength):
                 self._waited_for.append(key)
                 yield from self.wait(KeyIsBusy(key, strength))
-        block.look_again()
-        block.begin_statement()
 
     def wait(self, busy: KeyIsBusy) -> Generator[Signal, None, None]:
         """Wait in line until the transaction has what it needs.

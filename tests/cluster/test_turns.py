@@ -124,6 +124,27 @@ def test_table_locks_of_two_regions_go_one_after_the_other(here_and_there: tuple
         there.execute("COMMIT")
 
 
+def test_a_statement_that_has_lost_begins_with_the_session_as_it_was(
+    cluster: LocalCluster, here_and_there: tuple[Connection, Connection]
+) -> None:
+    count = 15
+
+    def work(name: str) -> object:
+        with connect(cluster, name) as connection:
+            connection.execute("SET search_path = turns; SET my.runs = 0")
+            once_more = "set_config('my.runs', (current_setting('my.runs')::int + 1)::text, false)"
+            for _ in range(count):
+                connection.execute(f"UPDATE t SET v = v + 1 WHERE id = 1 RETURNING {once_more}".encode())
+                connection.execute(
+                    f"DO $$ BEGIN PERFORM {once_more}; UPDATE t SET v = v + 1 WHERE id = 1; END $$".encode()
+                )
+            return value(connection, "SHOW my.runs")
+
+    with ThreadPoolExecutor(2) as pool:
+        assert list(pool.map(work, full_nodes(cluster))) == [str(2 * count)] * 2
+    assert value(here_and_there[0], "SELECT v FROM t WHERE id = 1") == 4 * count
+
+
 def test_single_statements_never_fail(cluster: LocalCluster, here_and_there: tuple[Connection, Connection]) -> None:
     """Two regions change one row, add the same keys and the same table's columns."""
     count = 15

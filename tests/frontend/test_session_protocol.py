@@ -189,6 +189,13 @@ SIMPLE: dict[str, list[str]] = {
         "insert into e values (1, 'x'); select 1/0; insert into e values (2, 'y')",
         "select * from e",
     ],
+    "set_constraints_ends_with_its_message": [
+        "create table d (a int references t deferrable)",
+        "set constraints all deferred; select 1",
+        "begin",
+        "insert into d values (77)",
+        "rollback",
+    ],
     "implicit_transaction_kept": ["insert into e values (1, 'x'); insert into e values (2, 'y')", "select * from e"],
     "begin_in_the_middle": [
         "insert into e values (1, 'x'); begin; insert into e values (2, 'y')",
@@ -801,6 +808,7 @@ BEGIN, COMMIT, ROLLBACK = query("begin"), query("commit"), query("rollback")
 ALL_E = query("select * from e order by a")
 
 EXTENDED: dict[str, list[bytes]] = {
+    "after_several_statements_that_failed": [query("select 1; select 1/0"), run("lock t"), SYNC, run("vacuum t"), SYNC],
     "plain": [run(SELECT_T), SYNC],
     "describe_statement": [parse("select a, b, c from t where a = $1 and b = $2", "s"), describe("S", "s"), SYNC],
     "describe_kinds": [

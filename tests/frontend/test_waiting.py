@@ -115,6 +115,44 @@ CASES: dict[str, tuple[str, int, tuple[bytes, ...]]] = {
 }
 """What the other session does and holds; how many ReadyForQuery come; the messages."""
 
+_WAITS = "update t set c = 1"
+_SESSION_CHANGES = {
+    "a setting": "insert into e values (1, current_setting('my.tenant')); set my.tenant = 'b'",
+    "a setting behind a handler": "begin insert into e values (1, current_setting('my.tenant')); set my.tenant = 'x'; raise 'x'; "
+    "exception when others then null; end; insert into e values (2, current_setting('my.tenant')); set local my.tenant = 'b'",
+    "all settings": "insert into e values (1, current_setting('my.tenant')); reset all",
+    "the role": "insert into e values (1, current_user); set local role pg_write_all_data",
+    "a prepared statement": "execute 'deallocate before'; execute 'prepare after as select 1'",
+    "currval": "insert into e values (currval('s'), lastval()); perform nextval('s')",
+    "a lock that is given back": "insert into e values (1, pg_advisory_unlock(1)::text), (2, pg_advisory_unlock(1)::text)",
+    "a lock that is had twice": "insert into e values (1, pg_advisory_unlock(2)::text)",
+    "a lock that is taken and given back": "perform pg_advisory_lock(1); perform pg_advisory_unlock(1)",
+    "a lock behind a handler": "begin perform pg_advisory_lock(3); raise 'x'; exception when others then null; end",
+    "all locks": "insert into e values (1, pg_advisory_unlock(2)::text); perform pg_advisory_unlock_all()",
+    "a locked table": "insert into e select count(*), 'once' from e; lock e in row exclusive mode; lock e",
+}
+_SESSION_BEFORE = query(
+    "set my.tenant = 'a'; prepare before as select 1; create sequence s; "
+    "select nextval('s'), pg_advisory_lock(1), pg_advisory_lock(2), pg_advisory_lock(2)"
+)
+_SESSION_AFTER = query(
+    "select * from e order by a; select current_setting('my.tenant'); select name from pg_prepared_statements order by 1; "
+    "set client_min_messages = error; select k, pg_advisory_unlock(k), pg_advisory_unlock(k) from generate_series(1, 3) k"
+)
+_CHANGING = {
+    **{f"a block changes {name}": f"do $$ begin {text}; {_WAITS}; end $$" for name, text in _SESSION_CHANGES.items()},
+    "an update changes a setting": "update t set b = (select set_config('my.tenant', current_setting('my.tenant') || '+', false)) where a = 2 returning b",
+    "a long update changes a setting": "update t set b = (select set_config('my.tenant', current_setting('my.tenant') || '+', false)) where b like 't%'",
+    "an insert draws after currval": "insert into t select 2, currval('s'), 0 * nextval('s') on conflict (a) do update set b = excluded.b returning b",
+}
+for _name, _text in _CHANGING.items():
+    CASES[_name] = ("update t set c = 0 where a = 2", 3, (_SESSION_BEFORE, query(_text), _SESSION_AFTER))
+    CASES[f"{_name}, in a transaction"] = (
+        "update t set c = 0 where a = 2",
+        5,
+        (_SESSION_BEFORE, _BEGIN, run(_text), SYNC, query("commit"), _SESSION_AFTER),
+    )
+
 
 def _answers(dsn: str, address: tuple[str, int] | str, held: str, ready_count: int, parts: tuple[bytes, ...]) -> object:
     with psycopg.connect(dsn, autocommit=True) as observer, psycopg.connect(dsn) as holder:
@@ -138,6 +176,77 @@ def _answers(dsn: str, address: tuple[str, int] | str, held: str, ready_count: i
 def test_a_statement_that_has_waited_is_answered_once(boreal: Server, oracle: Oracle, name: str) -> None:
     expected = _answers(oracle.dsn, f"{oracle.directory}/.s.PGSQL.5432", *CASES[name])
     assert _answers(boreal.dsn, ("127.0.0.1", boreal.port), *CASES[name]) == expected
+
+
+_RANDOM_BEFORE = query(
+    "create table log (at text, said text); create table many (i int, j int); "
+    "insert into many select g, g from generate_series(1, 700) g; create table below (a int references e deferrable); "
+    f"grant usage on schema {SCHEMA} to public; grant all on t, e, log, many, below, s to public"
+)
+_RANDOM_STEPS = (
+    "set my.tenant = 'b{n}'",
+    "set local my.tenant = 'c{n}'",
+    "reset my.tenant",
+    "set local role pg_monitor",
+    "reset role",
+    "insert into log values ('{at}', current_setting('my.tenant') || current_user)",
+    "insert into log values ('{at}', pg_advisory_unlock({n}))",
+    "perform pg_advisory_lock({n})",
+    "perform pg_advisory_xact_lock({n})",
+    "perform pg_advisory_unlock_all()",
+    "execute 'prepare p{n} as select 1'",
+    "execute 'deallocate before'",
+    "set constraints all deferred",
+    "set constraints all immediate",
+    "insert into below values ({n}); insert into e values ({n}) on conflict do nothing",
+    "create index on many (j)",
+    "create unique index on many (i)",
+    "alter table many add primary key (j)",
+    "cluster many using many_pkey",
+    "alter table many alter j type bigint",
+    "insert into many values ({n}, -{n})",
+    "update many set j = j + 1000 where i = {n}",
+    "delete from many where j = {n}",
+    "insert into log select '{at}', count(*) from many where i = {n} or j = {n}",
+    "lock log",
+    "lock e in row exclusive mode",
+    "raise 'undone'",
+)
+_RANDOM_AFTER = query(
+    "select * from log order by at, said; select count(*), sum(i), sum(j) from many; table below order by a"
+)
+
+
+@pytest.mark.parametrize("seed", range(1000 if SOAK else 15))
+def test_random_blocks_that_wait(boreal: Server, oracle: Oracle, seed: int) -> None:
+    """Nothing that a DO has done before it waited shows twice, or to its own earlier statements."""
+    choose = random.Random(seed)
+    groups = []
+    for at in range(6):
+        steps = [step.format(at=at, n=choose.randint(1, 3)) for step in choose.choices(_RANDOM_STEPS, k=3)]
+        groups.append(
+            f"begin {'; '.join(steps)}; exception when others then insert into log values ('{at}', 'failed'); end;"
+        )
+    groups.insert(choose.randint(1, len(groups)), f"{_WAITS};")
+    text = f"do $$ begin set client_min_messages = error; {' '.join(groups)} reset role; end $$"
+    block = choose.choice([query(text), run(text) + SYNC, query(f"begin; {text}; commit")])
+    case = "update t set c = 0 where a = 2", 5, (_SESSION_BEFORE, _RANDOM_BEFORE, block, _RANDOM_AFTER, _SESSION_AFTER)
+    expected = _answers(oracle.dsn, f"{oracle.directory}/.s.PGSQL.5432", *case)
+    assert _answers(boreal.dsn, ("127.0.0.1", boreal.port), *case) == expected, text
+
+
+def test_a_handler_catches_a_lock_timeout(boreal: Server, oracle: Oracle) -> None:
+    """As migrations do that must not wait for long."""
+    body = "do $$ begin insert into e values (1, 'tried'); {}; exception when lock_not_available then insert into e values (2, 'caught'); end $$"
+    for dsn in (oracle.dsn, boreal.dsn):
+        with psycopg.connect(dsn, autocommit=True) as waiter, psycopg.connect(dsn) as holder:
+            waiter.execute(f"{FIXTURE}; set search_path = {SCHEMA}; set lock_timeout = 20", prepare=False)
+            holder.execute(f"update {SCHEMA}.t set c = 0 where a = 2")
+            for statement in ("update t set c = 1", "alter table t add column d int", "lock t in share mode"):
+                waiter.execute(body.format(statement).encode())
+                assert waiter.execute("delete from e returning *").fetchall() == [(2, "caught")], statement
+            holder.rollback()
+            waiter.execute(f"reset lock_timeout; drop schema {SCHEMA} cascade")
 
 
 # ── ends at any moment ─────────────────────────────────────────────────────────────────────────────────────────────

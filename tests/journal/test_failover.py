@@ -46,15 +46,17 @@ def test_a_followers_death_is_not_noticed() -> None:
     async def work(cluster: Cluster) -> None:
         followers = await cluster.followers()
         leader = await cluster.leader()
-        longest = 0.0
         for txid in range(1, 300):
             if txid == 50:
                 await cluster.crash(cluster.number_of(followers[0]), Loss.EVERYTHING)
-            elapsed = stopwatch()
-            assert (await leader.submit(put(txid, 0, b"%d" % txid))).committed
-            longest = max(longest, elapsed())
-        # Nobody waits for a heartbeat, let alone for an election.
-        assert longest < 0.5
+            verdict = asyncio.ensure_future(leader.submit(put(txid, 0, b"%d" % txid)))
+            # Nobody waits for a heartbeat, let alone for an election. Pauses are counted, so that a machine that stands still uses up only one.
+            for _ in range(50):
+                await asyncio.wait([verdict], timeout=0.01)
+                if verdict.done():
+                    break
+            assert verdict.done()
+            assert verdict.result().committed
 
     three(work, heartbeat_seconds=0.5, election_seconds_min=2.0, election_seconds_max=2.5)
 
@@ -102,11 +104,12 @@ def test_a_leader_that_is_cut_off_steps_down_in_time_and_follows_again() -> None
         leader = await cluster.leader()
         number = cluster.number_of(leader)
         cluster.partition(number)
-        elapsed = stopwatch()
         lost = [asyncio.ensure_future(leader.submit(put(1000 + n, 0, b"lost%d" % n))) for n in range(200)]
-        while leader.is_leader:
-            assert elapsed() < 0.6
+        for _ in range(60):
+            if not leader.is_leader:
+                break
             await asyncio.sleep(0.01)
+        assert not leader.is_leader
         assert (await leader.submit(put(5, 0, b"x"))).outcome is Outcome.NOT_LEADER
         del cluster.replicas[number]
         for txid in range(10, 60):

@@ -22,9 +22,11 @@ from frontend.isolation.transaction import EXCLUSIVE, KEY_SHARE
 from frontend.sql.executor import key_types, ranges
 from frontend.sql.executor.action_text import action_context
 from frontend.sql.plan import logical
+from frontend.types import oids
 from storage.catalog import Catalog, Constraint, Index, Table
 from storage.keys import KeyColumn, column_encoder, prefix, successor
 from storage.rows import table_decoder
+from storage.type_forms import is_user_type
 
 if TYPE_CHECKING:
     from frontend.context import Context
@@ -558,6 +560,7 @@ class ChildTable:
         from frontend.sql.plan.virtual_relations import NoSystemRelations
 
         self.table = table
+        self._assignments: dict[tuple[int, int], Callable[..., Any]] = {}
         self._binding = StatementBinding(catalog, ("pg_catalog", "public"), NoSystemRelations(), context)
         self.target = bind_write_target(self._binding, table, new_row_ids(Query(self._binding), table))
 
@@ -573,6 +576,19 @@ class ChildTable:
         from frontend.sql.compiler.writers import expression_function
 
         return expression_function(default_value(self._binding, self.table.columns[number - 1]))
+
+    def assigned(self, number: int, value_type: int, value: Any, context: Context) -> Any:
+        """A value as the column stores it, by the rules of any assignment: 22003, 22001, and what a domain refuses. Of the type UNKNOWN it is NULL."""
+        convert = self._assignments.get((number, value_type))
+        if convert is None:
+            from frontend.sql.binder.table_expressions import assign
+            from frontend.sql.compiler.writers import expression_function
+
+            column, given = self.table.columns[number - 1], logical.ColumnRef(type=value_type, id=0)
+            source = logical.Constant(type=value_type, value=None) if value_type == oids.UNKNOWN else given
+            stored = assign(self._binding, source, column.name, column.type, column.typmod)
+            convert = self._assignments[number, value_type] = expression_function(stored, given)
+        return convert(context, value)
 
 
 def _act(
@@ -649,9 +665,13 @@ def _update_children(
         parent = context.catalog.table(constraint.foreign_table)
         for number, foreign in zip(constraint.columns, constraint.foreign_columns, strict=True):
             parent_type, value = parent.columns[foreign - 1].type, new_parent[foreign - 1]
-            assigned[number] = key_types.assigned(parent_type, table.columns[number - 1], value, context)
+            assigned[number] = child.assigned(number, parent_type, value, context)
     elif action == "d":
         defaults = {number: child.default_of(number) for number in columns}
+    else:
+        for number in columns:
+            if is_user_type(table.columns[number - 1].type):
+                child.assigned(number, oids.UNKNOWN, None, context)  # a domain may refuse NULL
     changed = frozenset(columns)
     links = Links(child.target, child.writer, changed)
     update = child.writer.updater(changed)

@@ -778,12 +778,13 @@ def _last_key(low: bytes, high: bytes, transaction: Transaction) -> bytes:
     return found[0][0] if found else b""
 
 
-def expression_function(expression: logical.Expression) -> Callable[[Context], Any]:
-    """A function that evaluates an expression without columns."""
+def expression_function(expression: logical.Expression, *columns: logical.ColumnRef) -> Callable[..., Any]:
+    """A function that evaluates an expression; it takes the context, and a value for each of the expression's columns."""
     from frontend.sql.compiler.plan import PlanCompiler
 
     module = Module(plain=True)
-    function = Function(module, "evaluate", ["context"], "plain")
-    result = Expressions(function, PlanCompiler(module, False)).code(expression, {})
+    scope = {column.id: Binding(module.fresh("v")) for column in columns}
+    function = Function(module, "evaluate", ["context", *[each.code for each in scope.values()]], "plain")
+    result = Expressions(function, PlanCompiler(module, False)).code(expression, scope)
     function.finish(result)
     return module.execute("expression")["evaluate"]  # type: ignore[no-any-return]

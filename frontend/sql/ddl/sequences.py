@@ -645,6 +645,15 @@ class SessionSequences:
         if ends[0] is not None:
             raise ends[0]
 
+    def restorer(self) -> Callable[[], None]:
+        """What makes currval and lastval again what they are now."""
+        values, last = self._values.copy(), self._last
+
+        def restore() -> None:
+            self._values, self._last = values, last
+
+        return restore
+
     def discard(self) -> None:
         """DISCARD SEQUENCES: currval and lastval are undefined again."""
         self._values = {}

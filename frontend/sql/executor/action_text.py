@@ -9,8 +9,10 @@ from frontend.builtin.catalogue import Operator, operator_named
 from frontend.keywords import quote_identifier
 from frontend.types import oids
 from frontend.types.facts import type_facts
+from frontend.types.ranges import is_multirange, is_range
 from frontend.types.registry import is_array
 from storage.catalog import Catalog, Constraint, Schema, Table
+from storage.type_forms import form_of, holds_labels
 
 
 def action_context(
@@ -69,11 +71,24 @@ def _cast_to(oid: int) -> str:
 
 def _equality(parent_type: int, child_type: int) -> Operator:
     """The operator that the constraint compares with: of the parent's operator class."""
-    own = parent_type
-    if is_array(own):
-        own = oids.ANYARRAY
-    elif operator_named("=", own, own) is None:
-        own = oids.TEXT if type_facts()[own].category == "S" else oids.OID
-    operator = operator_named("=", own, child_type) or operator_named("=", own, own)
+    own = _class_type(parent_type)
+    operator = operator_named("=", own, form_of(child_type)) or operator_named("=", own, own)
     assert operator is not None
     return operator
+
+
+def _class_type(oid: int) -> int:
+    """The built-in type that a type's operator class is for."""
+    form = form_of(oid)
+    if holds_labels(oid):
+        return oids.ANYENUM
+    if is_array(form) or is_array(oid):
+        return oids.ANYARRAY
+    if is_range(oid):
+        return oids.ANYRANGE
+    if is_multirange(oid):
+        return oids.ANYMULTIRANGE
+    if operator_named("=", form, form) is not None:
+        return form
+    facts = type_facts().get(form)  # the types of extensions have none
+    return oids.TEXT if facts is None or facts.category == "S" else oids.OID

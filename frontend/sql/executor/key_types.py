@@ -11,11 +11,10 @@ from collections.abc import Callable, Sequence
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
-from frontend.errors import SqlError
 from frontend.types import oids
-from frontend.types.casts import CastPath, find_cast, typmod_cast
-from frontend.types.registry import format_type, hash_key
-from storage.catalog import Column, Constraint, Table
+from frontend.types.casts import CastPath, find_cast
+from frontend.types.registry import hash_key
+from storage.catalog import Constraint, Table
 from storage.type_forms import form_of
 
 if TYPE_CHECKING:
@@ -79,27 +78,6 @@ def in_child_type(parent_type: int, child_type: int, value: Any) -> Any:
     if is_alike(parent_type, child_type):
         return value
     return int(value) if value.is_finite() and value == int(value) else None
-
-
-def assigned(parent_type: int, column: Column, value: Any, context: Context) -> Any:
-    """The parent's new value as ON UPDATE CASCADE writes it into the child's column, by the rules of any assignment.
-
-    Raises 22003 and 22001 where the column cannot hold it.
-    """
-    if value is None:
-        return None
-    if parent_type != column.type:
-        path = find_cast(parent_type, column.type, "assignment")
-        if path is None:
-            raise SqlError(
-                "42804",
-                f'column "{column.name}" is of type {format_type(column.type)} but expression is of type '
-                f"{format_type(parent_type)}",
-                hint="You will need to rewrite or cast the expression.",
-            )
-        value = _function(path)(value, context)
-    fit = typmod_cast(column.type, column.typmod, explicit=False)
-    return value if fit is None else fit(value)
 
 
 def is_invertible(parent_type: int, child_type: int) -> bool:
