@@ -151,7 +151,7 @@ class Transaction:
     """
 
     __slots__ = (
-        "_bytes_before", "_dependencies_before", "_get_stored", "_has_marks", "_marked", "_next_id", "_notified", "_notified_bytes", "_ordered", "_several_ids", "_statement_mark", "_txid", "_undo", "_unread_mark",
+        "_bytes_before", "_dependencies_before", "_get_stored", "_has_marks", "_marked", "_next_id", "_notified", "_notified_bytes", "_ordered", "_ranges_before", "_several_ids", "_statement_mark", "_txid", "_undo", "_unread_mark",
         "_unsorted", "bytes", "bytes_max", "catalog_changes", "claimed", "claims", "dependencies", "locks", "movable", "next_row_id", "overflow", "patient",
         "proposed", "ranges", "read_only", "reads", "serializable", "snapshot", "stays_in_node", "store", "table_locks", "told", "unread", "waiter", "writes",
     )  # fmt: skip
@@ -192,6 +192,7 @@ class Transaction:
         self.locks: dict[bytes, int] = {}
         self.reads: list[bytes] = []
         self.table_locks: dict[int, TableLock] | None = None
+        self._ranges_before = 0
         self.ranges: list[tuple[bytes, bytes]] = []
         self.dependencies: dict[int, int] = {}
         self.catalog_changes: set[int] = set()
@@ -624,6 +625,7 @@ class Transaction:
         """What is written and locked from now on can be taken back by `undo_statement`. HOT."""
         self.told = False
         self._bytes_before = self.bytes
+        self._ranges_before = len(self.ranges)
         if self.unread is not None:
             self._unread_mark = self.unread.mark()
         if self._has_marks:
@@ -660,6 +662,8 @@ class Transaction:
             for oid in list(self.dependencies)[self._dependencies_before :]:
                 del self.dependencies[oid]  # it may be planned for a newer definition
         self.bytes = self._bytes_before
+        if not self.serializable:
+            del self.ranges[self._ranges_before :]  # what a definition has read
 
     def begin_again(self, snapshot: int) -> None:
         """The transaction has lost, and nobody has heard of it: it is another one now, which has the same claims."""

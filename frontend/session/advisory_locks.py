@@ -4,7 +4,7 @@
     pg_advisory_xact_lock   counts for the transaction  ──its end, or ROLLBACK TO a savepoint before──▶ given up
 
 A statement that runs again begins with the locks that it began with. One that it has really given up stays free, since others may have it by now; giving it back
-succeeds once more.
+succeeds once more. One that it has taken counts no more, but nobody else gets it before the statement ends: the next try will probably take it again.
 
 Both may have the same lock; it is free when nothing counts any more. What others have to wait for is `frontend.gateway.advisory_locks`.
 """
@@ -73,6 +73,7 @@ class SessionLocks:
         self._held: dict[_Name, _Held] = {}
         self._taken: list[_Held] = []  # for this transaction, in order
         self._given_up: dict[_Name, int] = {}  # how often, by earlier tries of the running statement
+        self._kept: set[_Held] = set()  # taken by those
         self._is_closed = False
 
     # ── taking ─────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -234,9 +235,18 @@ class SessionLocks:
 
     # ── statements that run again ──────────────────────────────────────────────────────────────────────────────────
 
-    def begin_statement(self) -> None:
-        """A new statement begins, not another try of the last one."""
+    def undo(self, mark: int) -> None:
+        """See `Participant`."""
+        while len(self._taken) > mark:
+            held = self._taken.pop()
+            held.transaction_count -= 1
+            self._kept.add(held)
+
+    def end_statement(self) -> None:
+        """See `Participant`."""
         self._given_up.clear()
+        while self._kept:
+            self._drop_unused(self._kept.pop())
 
     def _remember(self, name: _Name) -> None:
         """The running statement is about to take or give back a lock of the session's."""
@@ -251,7 +261,7 @@ class SessionLocks:
         self._given_up[name] = given_up_count if is_kept else given_up_count + count
         if held is not None:
             held.session_count = count if is_kept else 0
-            self._drop_unused(held)
+            self._kept.add(held)
 
     # ── transactions (`frontend.session.block.Participant`) ────────────────────────────────────────────────────────
 
@@ -284,6 +294,7 @@ class SessionLocks:
             self._end()
             return
         self.rollback_to(0)
+        self.end_statement()
         if any(held.ticket.version for held in self._held.values()):
             self._block.has_participants = True  # in the next transaction, too
 

@@ -19,7 +19,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Generator, Hashable, Iterator
-from contextlib import contextmanager
 from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
@@ -64,6 +63,7 @@ class Savepoint(NamedTuple):
         deferred_count: how many checks had been put off.
         claimed_count: how much had been claimed.
         participants: a mark of each.
+        ranges: what definitions had read; None under SERIALIZABLE, where all reads count to the end.
     """
 
     name: str
@@ -75,6 +75,7 @@ class Savepoint(NamedTuple):
     deferred_count: int
     claimed_count: int
     participants: tuple[int, ...]
+    ranges: tuple[tuple[bytes, bytes], ...] | None
 
 
 class Participant(Protocol):
@@ -85,6 +86,12 @@ class Participant(Protocol):
 
     def rollback_to(self, mark: int) -> None:
         """Nothing of what it was asked for since is to be done."""
+
+    def undo(self, mark: int) -> None:
+        """The same for a statement that is going to run again, and will probably ask for the same."""
+
+    def end_statement(self) -> None:
+        """The last try of a statement has ended."""
 
     def proposing(self) -> None:
         """The journal is about to decide the transaction."""
@@ -349,8 +356,8 @@ class TransactionBlock:
         if self._gateway.claims.queues:
             self._gateway.claims.weakened(transaction)
         del self.deferred[self._deferred_before :]
-        self._restore_session()
-        self._undo_participants(self._participants_before)
+        self.restore_session()
+        self._undo_participants(self._participants_before, runs_again=True)
         if self._draft_before is None:
             self.draft = None
             transaction.catalog_changes.clear()
@@ -363,8 +370,8 @@ class TransactionBlock:
         assert transaction is not None
         self.draft = None
         self.deferred.clear()
-        self._restore_session()
-        self._undo_participants(None)
+        self.restore_session()
+        self._undo_participants(None, runs_again=True)
         transaction.begin_again(self._view.snapshot)
         self.snapshot_catalog = self.newest_catalog
 
@@ -379,20 +386,10 @@ class TransactionBlock:
             assert self.transaction is not None
             self.read_only = self.transaction.read_only = False
 
-    def _restore_session(self) -> None:
+    def restore_session(self) -> None:
+        """Put back what the running statement has changed of the session."""
         while self.restorers:
             self.restorers.popitem()[1]()
-
-    @contextmanager
-    def running_do(self) -> Iterator[None]:
-        """One run of a DO. None of its statements is the transaction's last for sure: the next may read what it has written."""
-        was_alone = self.is_alone
-        self.in_do, self.is_alone = True, False
-        self.remember_settings()  # before its savepoints, which may go back further than its first SET
-        try:
-            yield
-        finally:
-            self.in_do, self.is_alone = False, was_alone
 
     def enter_past(self, snapshot: int) -> None:
         """Begin a transaction that reads at `snapshot` (commit timestamp, µs), at or after the view's horizon."""
@@ -517,12 +514,12 @@ class TransactionBlock:
         draft = self.draft.mark() if self.draft is not None else None
         deferred = self.constraints_deferred, len(self.deferred)
         claimed = len(self.current().claimed)
-        participants = self._mark_participants()
+        others = self._mark_participants(), None if self.serializable else tuple(self.current().ranges)
         self.savepoints.append(
-            Savepoint(name, writes, self._settings.mark(), draft, self.read_only, *deferred, claimed, participants)
+            Savepoint(name, writes, self._settings.mark(), draft, self.read_only, *deferred, claimed, *others)
         )
 
-    def release(self, name: str) -> int:
+    def release(self, name: str, *, ends_read_only: bool = True) -> int:
         """RELEASE SAVEPOINT name and all after it; returns how many are left. 3B001 where there is none."""
         place = self._find(name)
         savepoint = self.savepoints[place]
@@ -530,7 +527,8 @@ class TransactionBlock:
         if not self.savepoints:
             assert self.transaction is not None
             self.transaction.keep_no_undo()
-        self._end_read_only(savepoint)
+        if ends_read_only:
+            self._end_read_only(savepoint)
         return place
 
     def prepare_rollback_to(self, name: str) -> Iterator[None]:
@@ -549,6 +547,9 @@ class TransactionBlock:
         assert transaction is not None
         transaction.rollback_to(savepoint.writes)
         self._release_claims(savepoint.claimed_count)
+        if savepoint.ranges is not None:
+            locked = [lock.rows for lock in (transaction.table_locks or {}).values()]
+            transaction.ranges[:] = [*savepoint.ranges, *[rows for rows in locked if rows not in savepoint.ranges]]
         self.constraints_deferred = savepoint.constraints_deferred
         del self.deferred[savepoint.deferred_count :]
         self._undo_participants(savepoint.participants)
@@ -575,9 +576,9 @@ class TransactionBlock:
     def _mark_participants(self) -> tuple[int, ...]:
         return tuple([each.mark() for each in self.participants])
 
-    def _undo_participants(self, marks: tuple[int, ...] | None) -> None:
+    def _undo_participants(self, marks: tuple[int, ...] | None, *, runs_again: bool = False) -> None:
         for participant, mark in zip(self.participants, marks or (0,) * len(self.participants), strict=True):
-            participant.rollback_to(mark)
+            (participant.undo if runs_again else participant.rollback_to)(mark)
 
     def _find(self, name: str) -> int:
         for place in range(len(self.savepoints) - 1, -1, -1):

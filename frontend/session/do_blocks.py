@@ -1,22 +1,22 @@
-"""DO: runs a body of PL/pgSQL (`frontend/sql/parser/procedural.py`), as one statement of its transaction.
+"""DO: runs a body of PL/pgSQL (`frontend/sql/parser/procedural.py`) in the session's transaction.
 
-    outermost savepoint ─ settle ─▶ statement, statement …          another transaction has a row: all of it again (`frontend.session.turns`)
-                                     └ block with EXCEPTION: savepoint ─▶ error ─▶ back to it ─▶ handler
-
-The outermost savepoint is there only so that what is written can be undone at all: with the last savepoint a transaction forgets how.
+outermost savepoint ─▶ statement, statement …       each sees what is committed, and waits for others, as any does (`frontend.session.turns`)
+        ▲               └ block with EXCEPTION: savepoint ─▶ error ─▶ back to it ─▶ handler
+        └─ another region has changed what the body has written: all of it again
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Generator, Hashable, Sequence
 from functools import partial
+from time import perf_counter
 from typing import TYPE_CHECKING, Any
 
 from frontend.errors import SqlError, unsupported
 from frontend.functions.rendering import output_text
 from frontend.gateway.plans import NO_ARGUMENTS, PLANNABLE, PlannedStatement
-from frontend.isolation.claims import KeyIsBusy
 from frontend.offload.tasks import TICK, Signal
+from frontend.session.turns import AGAIN_SECONDS_MAX, Work
 from frontend.sql.parser import procedural, syntax_commands
 from frontend.types import oids
 
@@ -60,37 +60,77 @@ def run(client: Client, node: syntax_commands.Do, command: Command) -> Steps:
             raise SqlError("0A000", f'language "{language}" does not support inline code execution')
         raise SqlError("42704", f'language "{language}" does not exist')
     body = procedural.parse_body(node.body)
-    block = client.block
+    block, notices = client.block, client.context.notices
+    block.look_again()
+    give_up = perf_counter() + AGAIN_SECONDS_MAX
+    notices_mark, was_alone = notices.mark(), block.is_alone
     block.savepoint(_SAVEPOINT)
+    block.in_do = True
+    block.is_alone = False  # the next statement may read what one has written
     try:
-        yield from client.turns.settle(lambda: _Execution(client, command).body(body))
+        while True:
+            try:
+                yield from _Execution(client, command).body(body)
+            except SqlError as error:
+                if not _is_lost(client, error) or perf_counter() > give_up:
+                    raise
+            else:
+                return
+            yield TICK
+            block.restore_session()
+            for _ in block.prepare_rollback_to(_SAVEPOINT):
+                yield TICK
+            block.rollback_to(_SAVEPOINT)
+            block.look_again()  # raises where it was an earlier statement of the transaction that has lost
+            notices.begin_again(notices_mark)
     finally:
+        block.in_do, block.is_alone = False, was_alone
+        client.turns.end_statement()
         if block.savepoints:  # a session that is ended has none any more
-            block.release(_SAVEPOINT)
+            block.release(_SAVEPOINT, ends_read_only=False)
+
+
+def _is_lost(client: Client, error: SqlError) -> bool:
+    """Whether a READ COMMITTED transaction has lost to another region. PostgreSQL has no such error, so it is not for handlers."""
+    return error.sqlstate == "40001" and client.block.current().movable
 
 
 class _Execution:
     """One run of a body."""
 
-    __slots__ = ("_client", "_command", "_has_waited", "_located")
+    __slots__ = ("_client", "_command", "_located", "_restorers")
 
     def __init__(self, client: Client, command: Command) -> None:
         self._client = client
         self._command = command
-        self._has_waited = False
         self._located: SqlError | None = None  # whose CONTEXT says where it was
+        self._restorers: dict[Hashable, Callable[[], None]] = {}
 
     def body(self, body: procedural.Block) -> Steps:
-        """All of it."""
+        """All of it. Afterwards the block's restorers are those of the whole body."""
         block, prepared = self._client.block, self._client.statements.by_name
+        block.restorers.clear()
+        block.remember_settings()  # before the savepoints of handlers, which may go back further than the first SET
         block.restorers["prepared"] = partial(_put_back, prepared, prepared.copy())
-        with block.running_do():
+        try:
             yield from self.block(body)
+        finally:
+            self._keep_restorers()
+            block.restorers.update(self._restorers)
+
+    def _keep_restorers(self) -> None:
+        """Before the next statement forgets them. Of each name the first counts."""
+        for name, restore in self._client.block.restorers.items():
+            self._restorers.setdefault(name, restore)
+
+    def _settle(self, work: Callable[[], Work]) -> Work:
+        self._keep_restorers()
+        return self._client.turns.settle(work)
 
     def statements(self, statements: Sequence[procedural.Statement]) -> Steps:
         for statement in statements:
             try:
-                yield from self._in_turn(statement)
+                yield from self._statement(statement)
             except SqlError as error:
                 if error is not self._located:
                     self._located = error
@@ -109,7 +149,7 @@ class _Execution:
             yield from self.statements(block.statements)
         except SqlError as error:
             handler = _handler(block, error)
-            if handler is None:
+            if handler is None or _is_lost(self._client, error):
                 raise
             transaction.rollback_to(_SAVEPOINT)
             caught = handler
@@ -119,18 +159,6 @@ class _Execution:
             if len(transaction.savepoints) > 1:
                 transaction.release(_SAVEPOINT)
         yield from self.statements(caught.statements)
-
-    def _in_turn(self, statement: procedural.Statement) -> Steps:
-        """A statement waits for others where it stands, so that handlers catch a lock timeout or a deadlock. After that the body runs again."""
-        try:
-            yield from self._statement(statement)
-        except (KeyIsBusy, SqlError) as end:
-            busy = self._client.turns.in_the_way(end)
-            if busy is None or self._has_waited:
-                raise
-            yield from self._client.turns.wait_for_all(busy)
-            self._has_waited = True
-            raise busy from None
 
     def _statement(self, statement: procedural.Statement) -> Steps:
         if isinstance(statement, procedural.Block):
@@ -149,14 +177,15 @@ class _Execution:
         if isinstance(node, _REFUSED):
             raise unsupported(f"{parsed.source.split(maxsplit=1)[0].upper()} in DO")
         try:
-            if not isinstance(node, PLANNABLE):
+            if isinstance(node, syntax_commands.Lock):  # it takes its turns itself
+                self._keep_restorers()
                 yield from self._command(client, node, parsed.source)
-                if (transaction := client.block.current()).patient:
-                    client.turns.claim_definitions(transaction)
                 return
-            planned = client.gateway.plan_inner(client.context, node, NO_ARGUMENTS)
+            if not isinstance(node, PLANNABLE):
+                yield from self._settle(partial(self._command, client, node, parsed.source))
+                return
+            planned, _ = yield from self._settle(partial(self._first_row, node, takes_rows=discards))
             if discards or not planned.columns:
-                yield from self._rows(planned, [])
                 return
         except SqlError as error:
             if error.position is None:
@@ -166,25 +195,27 @@ class _Execution:
         reads = planned.tag == "SELECT"
         raise SqlError("42601", "query has no destination for result data", hint=hint if reads else None)
 
-    def _rows(self, planned: PlannedStatement, rows: list[Any]) -> Steps:
-        """Run a plan to its end; the first row is put into `rows`."""
-        for batch in planned.steps(self._client.runner.start(planned, ())):
-            if isinstance(batch, list):
-                if not rows:
-                    rows.extend(batch[:1])
-                yield TICK
-            else:
-                yield batch
+    def _first_row(self, node: Statement, *, takes_rows: bool) -> Generator[Signal, None, tuple[PlannedStatement, Any]]:
+        """Plan a statement and run it to its end: the plan, and its first row or None. One with a result is run only if the caller `takes_rows`."""
+        client = self._client
+        planned = client.gateway.plan_inner(client.context, node, NO_ARGUMENTS)
+        first = None
+        if takes_rows or not planned.columns:
+            for batch in planned.steps(client.runner.start(planned, ())):
+                if isinstance(batch, list):
+                    if first is None and batch:
+                        first = batch[0]
+                    yield TICK
+                else:
+                    yield batch
+        return planned, first
 
     def _value(self, query: Parsed) -> Generator[Signal, None, tuple[Any, int]]:
         """The value that an expression has, and its type."""
-        client = self._client
-        planned = client.gateway.plan_inner(client.context, query.statement, NO_ARGUMENTS)
+        planned, row = yield from self._settle(partial(self._first_row, query.statement, takes_rows=True))
         if len(planned.columns) != 1:
             raise SqlError("42601", f"query returned {len(planned.columns)} columns")
-        rows: list[Any] = []
-        yield from self._rows(planned, rows)
-        return (rows[0][0] if rows else None), planned.columns[0].type
+        return (None if row is None else row[0]), planned.columns[0].type
 
     def _if(self, statement: procedural.If) -> Steps:
         for condition, statements in statement.branches:

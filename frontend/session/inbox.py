@@ -78,6 +78,13 @@ class SessionInbox:
         """See `Participant`."""
         del self._changes[mark:]
 
+    def undo(self, mark: int) -> None:
+        """See `Participant`."""
+        self.rollback_to(mark)
+
+    def end_statement(self) -> None:
+        """See `Participant`. Earlier tries leave nothing here."""
+
     def proposing(self) -> None:
         """See `Participant`."""
         self._hear(self.channels.keys() | {channel for channel, listens in self._changes if listens})

@@ -30,7 +30,6 @@ def run(client: Client, sql: str) -> Generator[Signal, None, bool]:
         return False
     client.context.begin_statement(block.in_block or block.transaction is not None)
     client.limits.begin_statement()
-    client.locks.begin_statement()
     began = block.transaction is None
     block.current()
     work = partial(client.turns.settle, lambda: carried(client, _stream_rows(client, values)))

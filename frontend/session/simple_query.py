@@ -40,7 +40,6 @@ def begin_statement(client: Client) -> None:
     client.context.begin_statement(client.block.in_block or client.block.transaction is not None)
     client.limits.begin_statement()
     client.block.restorers.clear()
-    client.locks.begin_statement()
 
 
 def run_large(client: Client, sql: str) -> Generator[Signal, None, None]:

@@ -75,8 +75,6 @@ class Turns:
         Raises:
             SqlError: what `work` raises; 40P01, 55P03; 40001, the transaction has lost to another region.
         """
-        if self._block.in_do:
-            return (yield from work())  # the DO is the statement, and runs again as a whole
         self._block.look_again()
         self._block.begin_statement()
         if self._block.transaction is not None:
@@ -98,7 +96,14 @@ class Turns:
                         return result
                 self._notices.begin_again(notices_mark)
         finally:
+            self.end_statement()
+
+    def end_statement(self) -> None:
+        """The last try has ended. The statements of a DO end with it, since it may run again as a whole."""
+        if not self._block.in_do:
             self._notices.end_statement()
+            for participant in self._block.participants:
+                participant.end_statement()
 
     def in_the_way(self, end: BaseException) -> KeyIsBusy | None:
         """What a statement that has ended so has to wait for before it runs again; None: that is its end."""
@@ -143,14 +148,10 @@ class Turns:
         block = self._block
         if transaction.told:
             return False  # COMMIT decides
-        self.claim_definitions(transaction)
-        return transaction.snapshot != block.newest_snapshot and block.foresee() is not None
-
-    def claim_definitions(self, transaction: Transaction) -> None:
-        """Keep writers off what a patient transaction has altered or dropped; KeyIsBusy where some are at work."""
         for oid in sorted(transaction.catalog_changes):
-            if oid in self._block.snapshot_catalog.objects and not is_temporary(oid):
+            if oid in block.snapshot_catalog.objects and not is_temporary(oid):
                 self._claims.require(oid, transaction, UPDATE)
+        return transaction.snapshot != block.newest_snapshot and block.foresee() is not None
 
     def after(self, busy: KeyIsBusy) -> Generator[Signal, None, None]:
         """Undo the running statement, and go on when it may begin again."""
@@ -167,22 +168,16 @@ class Turns:
         if isinstance(busy, WritesTooMuch):
             transaction.stays_in_node = True
         else:
-            yield from self.wait_for_all(busy)
-        block.look_again()
-        block.begin_statement()
-
-    def wait_for_all(self, busy: KeyIsBusy) -> Generator[Signal, None, None]:
-        """`wait`, also for what the running statement is known to need after that."""
-        transaction = self._block.transaction
-        assert transaction is not None
-        self._waited_for.append(busy.key)
-        yield from self.wait(busy)
+            self._waited_for.append(busy.key)
+            yield from self.wait(busy)
         for place, (key, strength) in enumerate(busy.then):
             if not place % CLAIMED_AT_ONCE:
                 yield TICK
             if not self._claims.take(key, transaction, strength):
                 self._waited_for.append(key)
                 yield from self.wait(KeyIsBusy(key, strength))
+        block.look_again()
+        block.begin_statement()
 
     def wait(self, busy: KeyIsBusy) -> Generator[Signal, None, None]:
         """Wait in line until the transaction has what it needs.
@@ -267,4 +262,4 @@ class Turns:
                     return result
                 self._notices.begin_again(notices_mark)
         finally:
-            self._notices.end_statement()
+            self.end_statement()

@@ -6,6 +6,7 @@ of the block, with which the snapshot moves; COMMIT. Each case once committed so
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 
@@ -143,6 +144,32 @@ def test_a_statement_that_has_lost_begins_with_the_session_as_it_was(
     with ThreadPoolExecutor(2) as pool:
         assert list(pool.map(work, full_nodes(cluster))) == [str(2 * count)] * 2
     assert value(here_and_there[0], "SELECT v FROM t WHERE id = 1") == 4 * count
+
+
+@pytest.mark.parametrize("begin", ["SELECT", "BEGIN"])
+def test_a_do_that_loses_halfway_runs_again(here_and_there: tuple[Connection, Connection], begin: str) -> None:
+    """Another region changes the row while the body waits for an advisory lock. Its handler hears nothing of it."""
+    here, there = here_and_there
+    here.execute("SET my.runs = 0")
+    there.execute("SELECT pg_advisory_lock(7)")
+    body = """DO $$ BEGIN
+        EXECUTE 'PREPARE once AS SELECT 1';
+        PERFORM set_config('my.runs', (current_setting('my.runs')::int + 1)::text, false);
+        UPDATE t SET v = v + 1 WHERE id = 1;
+        PERFORM pg_advisory_xact_lock(7);
+        PERFORM 1;
+        EXCEPTION WHEN OTHERS THEN RAISE 'caught';
+    END $$"""
+    here.execute(begin.encode())
+    with ThreadPoolExecutor(1) as pool:
+        done = pool.submit(here.execute, body.encode())
+        while not done.done() and not value(there, "SELECT count(*) FROM pg_locks WHERE objid = 7 AND NOT granted"):
+            time.sleep(0.005)
+        there.execute("UPDATE t SET v = v + 10 WHERE id = 1")
+        there.execute("SELECT pg_advisory_unlock(7)")
+        done.result()
+    here.execute("COMMIT")
+    assert (value(here, "SELECT v FROM t WHERE id = 1"), value(here, "SHOW my.runs")) == (11, "1")
 
 
 def test_single_statements_never_fail(cluster: LocalCluster, here_and_there: tuple[Connection, Connection]) -> None:

@@ -7,11 +7,14 @@ Then many sessions that never retry are cancelled, terminated and left at random
 
 from __future__ import annotations
 
+import itertools
 import os
 import random
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 
 import psycopg
 import pytest
@@ -117,19 +120,14 @@ CASES: dict[str, tuple[str, int, tuple[bytes, ...]]] = {
 
 _WAITS = "update t set c = 1"
 _SESSION_CHANGES = {
-    "a setting": "insert into e values (1, current_setting('my.tenant')); set my.tenant = 'b'",
-    "a setting behind a handler": "begin insert into e values (1, current_setting('my.tenant')); set my.tenant = 'x'; raise 'x'; "
-    "exception when others then null; end; insert into e values (2, current_setting('my.tenant')); set local my.tenant = 'b'",
-    "all settings": "insert into e values (1, current_setting('my.tenant')); reset all",
-    "the role": "insert into e values (1, current_user); set local role pg_write_all_data",
-    "a prepared statement": "execute 'deallocate before'; execute 'prepare after as select 1'",
-    "currval": "insert into e values (currval('s'), lastval()); perform nextval('s')",
-    "a lock that is given back": "insert into e values (1, pg_advisory_unlock(1)::text), (2, pg_advisory_unlock(1)::text)",
-    "a lock that is had twice": "insert into e values (1, pg_advisory_unlock(2)::text)",
-    "a lock that is taken and given back": "perform pg_advisory_lock(1); perform pg_advisory_unlock(1)",
-    "a lock behind a handler": "begin perform pg_advisory_lock(3); raise 'x'; exception when others then null; end",
-    "all locks": "insert into e values (1, pg_advisory_unlock(2)::text); perform pg_advisory_unlock_all()",
-    "a locked table": "insert into e select count(*), 'once' from e; lock e in row exclusive mode; lock e",
+    "a setting": "set_config('my.tenant', current_setting('my.tenant') || '+', false)",
+    "the role": "current_user || set_config('role', 'pg_write_all_data', true)",
+    "currval": "currval('s') + lastval() + 0 * nextval('s')",
+    "a lock that is given back": "pg_advisory_unlock(1)",
+    "a lock that is had twice": "pg_advisory_unlock(2)",
+    "a lock that is new": "pg_try_advisory_lock(3)",
+    "a lock that is taken and given back": "pg_try_advisory_lock(1) and pg_advisory_unlock(1)",
+    "all locks": "pg_advisory_unlock(2) || pg_advisory_unlock_all()::text",
 }
 _SESSION_BEFORE = query(
     "set my.tenant = 'a'; prepare before as select 1; create sequence s; "
@@ -139,19 +137,55 @@ _SESSION_AFTER = query(
     "select * from e order by a; select current_setting('my.tenant'); select name from pg_prepared_statements order by 1; "
     "set client_min_messages = error; select k, pg_advisory_unlock(k), pg_advisory_unlock(k) from generate_series(1, 3) k"
 )
-_CHANGING = {
-    **{f"a block changes {name}": f"do $$ begin {text}; {_WAITS}; end $$" for name, text in _SESSION_CHANGES.items()},
-    "an update changes a setting": "update t set b = (select set_config('my.tenant', current_setting('my.tenant') || '+', false)) where a = 2 returning b",
-    "a long update changes a setting": "update t set b = (select set_config('my.tenant', current_setting('my.tenant') || '+', false)) where b like 't%'",
-    "an insert draws after currval": "insert into t select 2, currval('s'), 0 * nextval('s') on conflict (a) do update set b = excluded.b returning b",
-}
-for _name, _text in _CHANGING.items():
-    CASES[_name] = ("update t set c = 0 where a = 2", 3, (_SESSION_BEFORE, query(_text), _SESSION_AFTER))
-    CASES[f"{_name}, in a transaction"] = (
+for _name, _change in _SESSION_CHANGES.items():
+    _text = f"with x as materialized (select {_change} as v) update t set b = v::text from x where a = 2 returning b"
+    CASES[f"changes {_name}"] = ("update t set c = 0 where a = 2", 3, (_SESSION_BEFORE, query(_text), _SESSION_AFTER))
+    CASES[f"changes {_name}, in a transaction"] = (
         "update t set c = 0 where a = 2",
         5,
         (_SESSION_BEFORE, _BEGIN, run(_text), SYNC, query("commit"), _SESSION_AFTER),
     )
+_APPENDS = "set_config('my.tenant', current_setting('my.tenant') || '+', false)"
+CASES |= {
+    "a bounded statement changes a setting": (
+        "update t set c = 0 where a = 2",
+        3,
+        (
+            _SESSION_BEFORE,
+            run(f"insert into t values (2, {_APPENDS}) on conflict (a) do update set b = excluded.b returning b"),
+            SYNC,
+            _SESSION_AFTER,
+        ),
+    ),
+    "a block sees what the holder of its advisory lock has committed": (
+        "select pg_advisory_xact_lock(9); insert into e values (1, 'first'); create table made (a int)",
+        2,
+        (
+            query(
+                "do $$ begin perform pg_advisory_xact_lock(9); insert into e select max(a) + 1, 'second' from e; "
+                "perform from made; alter table e alter a type bigint; end $$"
+            ),
+            query("select * from e order by a"),
+        ),
+    ),
+    "a block does nothing twice": (
+        "update t set c = 0 where a = 2",
+        3,
+        (
+            _SESSION_BEFORE,
+            query(
+                "do $$ begin raise notice '%', setval('s', nextval('s') + 100); insert into e select count(*), 'once' from e; "
+                f"lock e; {_WAITS}; end $$"
+            ),
+            query("select *, nextval('s') from e"),
+        ),
+    ),
+    "a definition that reads the table, behind a write": (
+        "update t set c = 0 where a = 2",
+        4,
+        (_BEGIN, query("insert into e values (1)"), query("alter table t alter c type float8"), query("commit")),
+    ),
+}
 
 
 def _answers(dsn: str, address: tuple[str, int] | str, held: str, ready_count: int, parts: tuple[bytes, ...]) -> object:
@@ -210,6 +244,7 @@ _RANDOM_STEPS = (
     "insert into log select '{at}', count(*) from many where i = {n} or j = {n}",
     "lock log",
     "lock e in row exclusive mode",
+    "insert into log values ('{at}', nextval('s'))",
     "raise 'undone'",
 )
 _RANDOM_AFTER = query(
@@ -219,7 +254,7 @@ _RANDOM_AFTER = query(
 
 @pytest.mark.parametrize("seed", range(1000 if SOAK else 15))
 def test_random_blocks_that_wait(boreal: Server, oracle: Oracle, seed: int) -> None:
-    """Nothing that a DO has done before it waited shows twice, or to its own earlier statements."""
+    """Each statement of a DO finds session and tables as those before it have left them."""
     choose = random.Random(seed)
     groups = []
     for at in range(6):
@@ -247,6 +282,41 @@ def test_a_handler_catches_a_lock_timeout(boreal: Server, oracle: Oracle) -> Non
                 assert waiter.execute("delete from e returning *").fetchall() == [(2, "caught")], statement
             holder.rollback()
             waiter.execute(f"reset lock_timeout; drop schema {SCHEMA} cascade")
+
+
+def test_what_a_statement_has_locked_while_it_waits(boreal: Server, oracle: Oracle) -> None:
+    """Its advisory lock stays with it, and what a handler has undone is free again."""
+    statements = {
+        "with x as materialized (select pg_advisory_xact_lock(9)) update t set c = 1 from x": "select pg_try_advisory_lock(9)",
+        f"do $$ begin {_WAITS}; raise 'undone'; exception when others then null; end $$": "select 1",
+    }
+    for dsn, (statement, probe) in itertools.product((oracle.dsn, boreal.dsn), statements.items()):
+        connect = partial(psycopg.connect, dsn, autocommit=True, options=f"-c search_path={SCHEMA}")
+        with connect() as waiter, connect() as holder, ThreadPoolExecutor() as pool:
+            holder.execute(FIXTURE, prepare=False)
+            holder.execute("begin; update t set c = 0 where a = 2")
+            waited = pool.submit(waiter.execute, f"begin; {statement}".encode())
+            while holder.execute("select pg_blocking_pids(%s)", (waiter.info.backend_pid,)).fetchone() == ([],):
+                time.sleep(0.001)
+            found = holder.execute(probe.encode()).fetchone()
+            holder.execute("commit")
+            waited.result()
+            if statement.startswith("do"):
+                holder.execute("select from t for update nowait")
+            else:
+                assert found == (False,)
+            waiter.execute(f"rollback; drop schema {SCHEMA} cascade")
+
+
+@pytest.mark.parametrize("undone", ["create index on t (c)", "alter table t alter c type float8"])
+def test_a_definition_that_was_rolled_back_is_in_nobodys_way(boreal: Server, undone: str) -> None:
+    with boreal.connect() as first, boreal.connect() as second:
+        first.execute(f"{FIXTURE}; set search_path = {SCHEMA}", prepare=False)
+        first.execute(f"begin; savepoint s; {undone}; rollback to s; insert into e values (1)".encode())
+        second.execute(f"update {SCHEMA}.t set c = 0")
+        first.execute("commit")
+        assert first.execute("select count(*) from e").fetchone() == (1,)
+        first.execute(f"drop schema {SCHEMA} cascade")
 
 
 # ── ends at any moment ─────────────────────────────────────────────────────────────────────────────────────────────

@@ -119,6 +119,8 @@ def coerce(
         return coerce(binding, apply_typmod(inner, base_typmod, context == "e"), target, context, -1, position)
     if source == oids.UNKNOWN:
         return _typed(binding, expression, target, typmod)
+    if source == plain:  # the type is right already, but the length or precision may not be
+        expression = apply_typmod(expression, types.base(element_of(target) or target)[1], context == "e")
     if types.plain(source) not in (source, target):
         return coerce(
             binding,

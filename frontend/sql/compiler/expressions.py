@@ -331,6 +331,8 @@ class Expressions:
 
     def _blocking(self, expression: logical.Call, implementation: Any, scope: Scope) -> Binding:
         """A function that waits: it says how long, as often as it likes, and the execution pauses."""
+        if self.function.kind == "plain":
+            raise unsupported(f"{expression.signature.partition('(')[0]}() in an expression of a table's definition")
         arguments = [self.value(argument, scope) for argument in expression.arguments]
         name = self._callable(
             implementation, tuple([argument.type for argument in expression.arguments]), expression.type

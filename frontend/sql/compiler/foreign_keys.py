@@ -233,8 +233,7 @@ def _is_as_checked(transaction: Transaction, check: Deferred) -> bool:
     now = _take(_decoder(check.table)(data), numbers)
     if now == check.values:
         return True
-    types = key_types.types_of(check.table, numbers)
-    return key_types.comparable(types, now) == key_types.comparable(types, check.values)
+    return key_types.comparable(check.table, numbers, now) == key_types.comparable(check.table, numbers, check.values)
 
 
 def _entries_maker(table: Table, index: Index) -> Callable[..., bytes]:
@@ -487,7 +486,7 @@ def children(
     if all(map(key_types.is_invertible, parent_types, child_types)):
         way = _way_to_children(catalog, child, constraint)
     if way is None:
-        wanted = key_types.comparable(parent_types, values)
+        wanted = key_types.comparable(parent, constraint.foreign_columns, values)
         scan = transaction.scan(rows_at, successor(rows_at))
         while not scan.done:
             for key, data in scan.fetch(CHUNK):
@@ -496,7 +495,7 @@ def children(
                 if None in found:
                     continue
                 same = key_types.in_parent_types(child, parent, constraint, found, context)
-                if same is not None and key_types.comparable(parent_types, same) == wanted:
+                if same is not None and key_types.comparable(parent, constraint.foreign_columns, same) == wanted:
                     yield key, row
             yield None
         return

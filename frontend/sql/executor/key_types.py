@@ -36,9 +36,9 @@ def is_alike(left: int, right: int) -> bool:
     return left == right or any(left in group and right in group for group in _ALIKE)
 
 
-def comparable(types: Sequence[int], values: Values) -> Values:
-    """What equal keys share: values as their types compare them (1 day and 24 hours, blanks at the end of char(n), NaN)."""
-    keys = [hash_key(kind) for kind in types]
+def comparable(table: Table, numbers: Sequence[int], values: Values) -> Values:
+    """What equal keys share: values as the types of these columns compare them (1 day and 24 hours, blanks at the end of char(n), NaN)."""
+    keys = [hash_key(table.columns[number - 1].type) for number in numbers]
     if not any(keys):
         return values
     return tuple(

@@ -109,3 +109,19 @@ UPDATE p SET k = 3;
 DELETE FROM p;
 SELECT k::text FROM c;
 DROP TABLE c, p;
+-- Children without an index, of a type that no built-in one has the values of.
+CREATE TYPE floats AS RANGE (subtype = float8);
+CREATE TABLE p (k floats PRIMARY KEY);
+CREATE TABLE c (k floats REFERENCES p ON UPDATE CASCADE);
+INSERT INTO p VALUES ('[1,2)'), ('[5,6)');
+INSERT INTO c VALUES ('[1,2)');
+UPDATE p SET k = '[1,3)' WHERE k = '[1,2)';
+DELETE FROM p WHERE k = '[5,6)';
+DELETE FROM p;
+DROP TABLE c, p;
+-- A domain's length counts also for a value that has its base type already.
+CREATE TABLE p (k varchar(10) PRIMARY KEY);
+CREATE TABLE c (k code REFERENCES p ON UPDATE CASCADE);
+INSERT INTO p VALUES ('a');
+INSERT INTO c VALUES ('a');
+UPDATE p SET k = 'abcdef';

@@ -1,0 +1,20 @@
+-- A domain's length or precision holds for values of its base type, too.
+CREATE DOMAIN tenths AS numeric(3,1);
+CREATE DOMAIN short AS varchar(2);
+CREATE DOMAIN padded AS char(3);
+CREATE DOMAIN seconds AS timestamp(0);
+CREATE DOMAIN many AS numeric(3,1)[];
+CREATE DOMAIN inner_tenths AS tenths;
+SELECT 1.26::tenths::text, 1.26::inner_tenths::text, 'abc'::varchar::short::text, octet_length('a'::bpchar::padded);
+SELECT '2020-01-01 00:00:00.7'::timestamp::seconds::text, ARRAY[1.26]::many::text, ARRAY[1.26]::numeric[]::tenths[]::text;
+SELECT 700.5::tenths;
+CREATE TABLE t (n tenths DEFAULT 2.26, s short, wide varchar, exact numeric);
+INSERT INTO t VALUES (1.26, 'a', 'abcdef', 3.36);
+INSERT INTO t (s) VALUES ('b'), ('c');
+INSERT INTO t (n) VALUES (4.44), (5.55);
+UPDATE t SET s = wide;
+UPDATE t SET n = n + 0.06 WHERE s = 'b';
+INSERT INTO t (n) VALUES (100.0);
+ALTER TABLE t ALTER wide TYPE short;
+ALTER TABLE t ALTER exact TYPE tenths;
+SELECT n::text, s::text, exact::text FROM t ORDER BY 1, 2;
