@@ -287,7 +287,7 @@ def test_a_handler_catches_a_lock_timeout(boreal: Server, oracle: Oracle) -> Non
 def test_what_a_statement_has_locked_while_it_waits(boreal: Server, oracle: Oracle) -> None:
     """Its advisory lock stays with it, and what a handler has undone is free again."""
     statements = {
-        "with x as materialized (select pg_advisory_xact_lock(9)) update t set c = 1 from x": "select pg_try_advisory_lock(9)",
+        "with x as materialized (select pg_advisory_xact_lock(9)) update t set c = 1 from x": "select pg_try_advisory_xact_lock(9)",
         f"do $$ begin {_WAITS}; raise 'undone'; exception when others then null; end $$": "select 1",
     }
     for dsn, (statement, probe) in itertools.product((oracle.dsn, boreal.dsn), statements.items()):
