@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from frontend.offload.leaving import Carriage, Followed, Work, copy_left_to
 from frontend.offload.portable import PortableSession
+from frontend.sql.executor.state import Sleep
 
 if TYPE_CHECKING:
     from frontend.offload.copies import Copies
@@ -91,7 +92,8 @@ def carried(session: CarriedSession, work: Work, *, at_once: bool = False) -> Wo
         except BaseException as error:
             thrown = error
             continue
-        if worked > WORK_SECONDS_MAX and copies.has_room and _is_portable(session):
+        # Work that sleeps may be waiting for a lock or a verdict, which a copy would never hear of.
+        if worked > WORK_SECONDS_MAX and not isinstance(signal, Sleep) and copies.has_room and _is_portable(session):
             copy = copies.fork(session)
             copies.go_on_inside(work)
     work.close()

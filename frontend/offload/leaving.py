@@ -33,6 +33,7 @@ SHARED = (
     "/frontend/session/context.py",
     "/frontend/session/information.py",
     "/frontend/session/limits.py",
+    "/frontend/session/slot_functions.py",
     "/frontend/offload/",
     "/frontend/sql/ddl/draft.py",
     "/frontend/sql/ddl/sequences.py",

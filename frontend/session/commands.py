@@ -25,7 +25,8 @@ from frontend.session.ddl import DDL_STATEMENTS, SessionEnvironment, execute_ddl
 from frontend.session.explain import explain_columns, explain_statement
 from frontend.session.prepared import PreparedStatement
 from frontend.sql.ddl.setting_values import written_value
-from frontend.sql.executor.state import ExecutionState, Sleep
+from frontend.sql.executor.state import ExecutionState
+from frontend.sql.executor.values import waiting
 from frontend.sql.parser import syntax, syntax_commands, syntax_upkeep
 from frontend.sql.plan.logical import Column
 from frontend.stream.slots import position_of_snapshot
@@ -212,8 +213,7 @@ def _discard(client: Client, node: syntax_commands.Discard, arguments: Arguments
         identity.set_session_role(client.context, None, local=False)
         client.settings.reset_all()
         client.inbox.change("", listens=False)
-        for seconds in client.locks.give_all_back():
-            yield Sleep(seconds)
+        yield from waiting(client.locks.give_all_back())
         client.statements.by_name.clear()
         client.context.sequences.discard()
         _drop_temporary(client)

@@ -83,6 +83,10 @@ class SessionEnvironment:
         """See `DdlEnvironment`."""
         return self._client.view.catalogs_at(self._client.block.current().snapshot)
 
+    @property
+    def has_several(self) -> bool:
+        return self._client.block.has_several
+
     def waits_for_commit(self, table: int) -> bool:
         """See `DdlEnvironment`."""
         return any(check.table.oid == table for check in self._client.block.deferred)

@@ -17,6 +17,7 @@ from frontend.offload.tasks import Signal
 from frontend.session.ddl import SessionEnvironment, execute_ddl
 from frontend.session.transaction_commands import require_alone
 from frontend.sql.executor.state import Sleep
+from frontend.sql.executor.values import waiting
 from frontend.sql.parser import syntax_commands, syntax_upkeep
 from storage.catalog import Index, Table
 
@@ -115,8 +116,7 @@ def _nothing() -> None:
 
 def _until_over(client: Client, job: Job) -> Generator[Signal, None, None]:
     try:
-        for seconds in wait_for(client, lambda: job):
-            yield Sleep(seconds)
+        yield from waiting(wait_for(client, lambda: job))
     except SqlError as error:
         if error.sqlstate == "57014":
             client.gateway.index_builds.cancel(job.index)

@@ -21,7 +21,7 @@ from frontend.isolation.claims import UPDATE
 from frontend.isolation.transaction import TableLock
 from frontend.offload.tasks import TICK, Signal
 from frontend.sql.binder.statement import has_option
-from frontend.sql.executor.state import Sleep
+from frontend.sql.executor.values import waiting
 from frontend.system.relations import CLASS_OID
 from storage import keys
 from storage.catalog import Table, View, is_temporary
@@ -96,13 +96,8 @@ def lock_tables(client: Client, tables: Sequence[Table], mode: str, *, waits: bo
         yield from client.turns.settle(lambda: _keep_writers_off(client, tables))
     for table in tables:
         taking = client.locks.take((CLASS_OID, table.oid, 0), is_shared=False, in_transaction=True, waits=waits)
-        while True:
-            try:
-                yield Sleep(next(taking))
-            except StopIteration as end:
-                if not end.value:
-                    raise _not_available(table) from None
-                break
+        if not (yield from waiting(taking)):
+            raise _not_available(table)
     # Whoever had the lock has committed, and this transaction builds on that.
     if is_first:
         block.look_anew()

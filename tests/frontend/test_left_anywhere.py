@@ -78,3 +78,13 @@ def test_scans_have_no_gaps_while_loaded_rows_move_to_their_place(node: Server) 
             is_loaded.set()
         for reader in readers:
             reader.result()
+
+
+def test_what_the_node_does_for_a_statement_is_not_left_halfway(node: Server) -> None:
+    """A copy would wait for ever for a verdict that comes to the node."""
+    with node.connect() as connection:
+        connection.execute("set statement_timeout = '60s'")
+        for _ in range(150 * SCALE):
+            connection.execute("select pg_create_logical_replication_slot('halfway', 'pgoutput')")
+            connection.execute("select pg_drop_replication_slot('halfway')")
+        assert connection.execute("select from pg_replication_slots").fetchall() == []

@@ -19,13 +19,17 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
+from unittest.mock import Mock
 
 import psycopg
 import pytest
 from psycopg import errors, pq
 
+from frontend.offload import carriage
 from frontend.offload import copies as offload_copies
 from frontend.offload.copies import Copies
+from frontend.offload.tasks import TICK
+from frontend.sql.executor.state import Sleep
 from tests.server import Server
 from tests.soak import soak
 
@@ -483,3 +487,14 @@ def test_a_statement_writes_more_than_a_copy_may_keep(begin: str) -> None:
         assert sorted(returned) == [(number,) for number in range(18001, 20001)]
         connection.execute("commit")
         assert connection.execute("select count(*), sum(length(b)) from t").fetchall() == [(20001, 2000 + 18001 * 4000)]
+
+
+def test_work_is_not_left_to_a_copy_while_it_waits(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The verdict, or the turn at a lock, comes to the node."""
+    monkeypatch.setattr(carriage, "WORK_SECONDS_MAX", -1.0)
+    session = Mock()
+    session.copies.always = session.block.transaction.stays_in_node = False
+    session.block.transaction.writes = {}
+    session.copies.fork.return_value.follow.return_value = iter(["from the copy"])
+    signals = [Sleep(1.0), Sleep(1.0), TICK, TICK]
+    assert list(carriage.carried(session, (signal for signal in signals))) == [*signals[:3], "from the copy"]

@@ -168,6 +168,15 @@ CASES |= {
             query("select * from e order by a"),
         ),
     ),
+    "a migration that another has begun": (
+        "alter table t drop constraint if exists k",
+        1,
+        (
+            query(
+                "do $$ begin alter table t drop constraint if exists k; alter table t add constraint k check (a > 0); end $$"
+            ),
+        ),
+    ),
     "a block does nothing twice": (
         "update t set c = 0 where a = 2",
         3,
@@ -317,6 +326,16 @@ def test_a_definition_that_was_rolled_back_is_in_nobodys_way(boreal: Server, und
         first.execute("commit")
         assert first.execute("select count(*) from e").fetchone() == (1,)
         first.execute(f"drop schema {SCHEMA} cascade")
+
+
+def test_a_table_lock_that_was_not_waited_for_is_nobodys(boreal: Server) -> None:
+    with boreal.connect() as holder, boreal.connect() as waiter:
+        holder.execute(FIXTURE, prepare=False)
+        holder.execute(f"begin; lock {SCHEMA}.t in share update exclusive mode")
+        with pytest.raises(psycopg.errors.QueryCanceled):
+            waiter.execute(f"set statement_timeout = 100; begin; lock {SCHEMA}.t")
+        holder.execute("commit")
+        holder.execute(f"begin; lock {SCHEMA}.t nowait; drop schema {SCHEMA} cascade; commit")
 
 
 # ── ends at any moment ─────────────────────────────────────────────────────────────────────────────────────────────

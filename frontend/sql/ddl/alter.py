@@ -115,6 +115,8 @@ def alter_relation(environment: DdlEnvironment, node: syntax_commands.AlterTable
         elif action is of_types[0]:
             assert isinstance(found, Table)
             yield from alter_columns.alter_types(environment, found, of_types)
+    if isinstance(found, Table) and environment.has_several and any(action.if_exists for action in node.actions):
+        environment.draft.hold(found)  # the next statement relies on what is not there, even where nothing was dropped
     return tag
 
 

@@ -176,6 +176,10 @@ class _Printer:
                 return name if isinstance(name, Word) else quote_identifier(name)
             case logical.Call():
                 return self.call(node)
+            case logical.Cast(operand=logical.ApplyTypmod(operand=operand, typmod=typmod)) if (
+                typmod == self.types.base(node.type)[1]
+            ):
+                return self.cast(operand, node.type, node.typmod)  # the domain says the modifier
             case logical.Cast(operand=operand):
                 return self.cast(operand, node.type, node.typmod)
             case logical.ApplyTypmod(operand=operand):

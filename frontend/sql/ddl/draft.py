@@ -326,6 +326,12 @@ class CatalogDraft:
         """Create the objects, or replace those with the same OID."""
         self.apply({item.oid: item for item in items})
 
+    def hold(self, item: CatalogObject) -> None:
+        """Write an object as it is: others who define it wait, or conflict, as if it had been changed."""
+        if not is_temporary(item.oid) and item.oid not in self._transaction.catalog_changes:
+            self._transaction.catalog_changes.add(item.oid)
+            self._transaction.put(object_key(item.oid), encode_object(item), KEY_UPDATE)
+
     def drop(self, *oids: int) -> None:
         """Remove the objects."""
         self.apply(dict.fromkeys(oids))

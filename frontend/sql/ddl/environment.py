@@ -74,6 +74,10 @@ class DdlEnvironment(Protocol):
     def catalogs(self) -> Catalogs:
         """Those of all databases, as the transaction's snapshot has them."""
 
+    @property
+    def has_several(self) -> bool:
+        """Whether other statements may follow in this transaction."""
+
     def waits_for_commit(self, table: int) -> bool:
         """Whether the transaction has written rows of the table that deferred constraints have yet to look at."""
 

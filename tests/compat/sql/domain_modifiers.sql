@@ -18,3 +18,7 @@ INSERT INTO t (n) VALUES (100.0);
 ALTER TABLE t ALTER wide TYPE short;
 ALTER TABLE t ALTER exact TYPE tenths;
 SELECT n::text, s::text, exact::text FROM t ORDER BY 1, 2;
+CREATE TABLE s (a numeric CHECK (a::tenths > 0), b numeric DEFAULT 1.26::tenths);
+CREATE INDEX i ON s ((a::tenths));
+SELECT pg_get_indexdef('i'::regclass), pg_get_constraintdef(oid) FROM pg_constraint WHERE conrelid = 's'::regclass;
+SELECT pg_get_expr(adbin, adrelid) FROM pg_attrdef WHERE adrelid = 's'::regclass;

@@ -162,6 +162,10 @@ class TestSession:
     def catalogs(self) -> Catalogs:
         return self.node.view.catalogs_at(self.transaction.snapshot)
 
+    @property
+    def has_several(self) -> bool:
+        return self.in_block
+
     def waits_for_commit(self, table: int) -> bool:
         return False
 
