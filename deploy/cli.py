@@ -26,6 +26,7 @@ from deploy.debug.commands import debug
 from deploy.exits import EXIT_AGAIN, EXIT_ERROR, exit_status
 from deploy.hosts.commands import hosts, sql
 from journal.errors import BorealError, NodeFatal
+from storage import optimizations
 
 if TYPE_CHECKING:
     from deploy.node import Node
@@ -60,6 +61,7 @@ def start(config_file: Path | None, **flags: Any) -> None:
     except configuration.ConfigError as error:
         raise click.ClickException(str(error)) from error
     logs.configure(config.log_level, config.log_format, audits=config.audit_log)
+    optimizations.turn_off(config.optimizations_off)
     faulthandler.enable()  # a fault in C code says where it was
     stacks.offer()
     _check_libraries()

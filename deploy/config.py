@@ -18,6 +18,7 @@ from msgspec import Meta
 from deploy.logs import LogFormat
 from journal.configuration import MEMBERS_MAX, Peer
 from journal.errors import BorealError
+from storage import optimizations
 
 Role = Literal["journal", "storage", "frontend"]
 Port = Annotated[int, Meta(ge=0, le=65535)]
@@ -106,6 +107,8 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         copy_bytes_max: memory that such a statement may take beyond what its copy shares with the node.
         slice_ms_max: processor time after which a statement that has not given way goes on in a copy. 0: every statement that can does so
             at once, for tests.
+        optimizations_off: names of optimizations that this node does not use, or `all` (optimizations.md). For diagnosis
+            and tests: results stay the same, and statements may become far slower.
         busy_poll_us: how long the node looks for a client's next message before it sleeps; 0 sleeps at once.
         journal_segment_bytes: size of a file of the Raft log, which is compacted beyond two of them; files of the event log are
             twice as large. Space is taken file by file, so small ones suit small disks.
@@ -173,6 +176,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     copies_max: Annotated[int, Meta(ge=0, le=1000)] = 8
     copy_bytes_max: Annotated[int, Meta(ge=16 << 20)] = 1 << 30
     slice_ms_max: Annotated[float, Meta(ge=0, le=1000)] = 12.0
+    optimizations_off: tuple[str, ...] = ()
     busy_poll_us: Annotated[int, Meta(ge=0, le=10_000)] = 50
     journal_segment_bytes: Annotated[int, Meta(ge=64 << 10, le=1 << 30)] = 32 << 20
     journal_compressed: bool = True
@@ -262,13 +266,17 @@ def _check(values: dict[str, Any], source: str, *, strict: bool = True) -> dict[
         converted = msgspec.convert(values, Config, strict=strict)
     except msgspec.ValidationError as error:
         raise ConfigError(f"{source}: {error}") from error
+    for name in converted.optimizations_off:
+        if name != "all" and name not in optimizations.NAMES:
+            known = ", ".join(optimizations.NAMES)
+            raise ConfigError(f"{source}: optimizations_off: unknown optimization {name!r}; use all, or any of {known}")
     return {key: getattr(converted, key) for key in values}
 
 
 def _from_text(key: str, text: str, source: str) -> object:
     """A list is written with commas."""
     parts = [part.strip() for part in text.split(",") if part.strip()]
-    if key == "roles":
+    if key in ("roles", "optimizations_off"):
         return parts
     if key != "members":
         return text

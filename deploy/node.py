@@ -86,6 +86,7 @@ from journal.errors import BorealError, NodeFatal
 from journal.event import Verdict
 from journal.runtime.host import real_environment
 from journal.runtime.replica import Replica, ReplicaSettings
+from storage.optimizations import ENABLED
 from storage.spilled import Overflow
 from storage.view import View
 
@@ -368,7 +369,7 @@ class Node:
         if threading.current_thread() is not threading.main_thread():
             return Copies()  # a test's: signals come to the main thread only
         copies = Copies(
-            config.copies_max,
+            config.copies_max if ENABLED.forking else 0,
             config.copy_bytes_max,
             always=not config.slice_ms_max,
             transaction_ids=self.replica.transaction_ids,

@@ -37,6 +37,7 @@ from frontend.parameters.settings import EFFECTIVE, HARMLESS, Definition
 from frontend.system import registry
 from frontend.types.registry import type_by_oid
 from journal.errors import BorealError
+from storage import optimizations
 
 ROOT = Path(__file__).parent.parent
 DIRECTORY = ROOT / "docs" / "reference"
@@ -187,9 +188,9 @@ def _code(text: object) -> str:
 # ── settings ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def setting_meanings() -> dict[str, str]:
-    """Meaning of each setting of a node, from the docstring of Config."""
-    text = inspect.getdoc(Config) or ""
+def setting_meanings(settings: type = Config) -> dict[str, str]:
+    """Meaning of each setting of a node, or each switch, from the docstring of its class."""
+    text = inspect.getdoc(settings) or ""
     meanings: dict[str, str] = {}
     for names, meaning in re.findall(
         r"^ {4}([a-z_, ]+): (.*(?:\n {8}.*)*)", text.split("Attributes:")[1], re.MULTILINE
@@ -220,6 +221,18 @@ def _kind(hint: object) -> str:
         fields = typing.get_type_hints(hint, include_extras=True)
         return "table with " + ", ".join(f"{_code(name)} ({_kind(fields[name])})" for name in hint.__struct_fields__)
     return {str: "text", int: "integer", float: "number", bool: "boolean"}[typing.cast("type[object]", hint)]
+
+
+def optimizations_page() -> str:
+    """docs/reference/optimizations.md"""
+    meanings = setting_meanings(optimizations.Switches)
+    rows = [(_code(name), meanings[name]) for name in optimizations.NAMES]
+    return f"""# Optimizations
+
+The names that the setting `optimizations_off` accepts. See [how they are tested](../optimizations.md).
+
+{_table(("name", "what it does, and its precondition"), rows)}
+"""
 
 
 def settings_page() -> str:
@@ -407,6 +420,7 @@ PAGES: dict[str, Callable[[], str]] = {
     "../../deploy/monitoring/alerts.yml": rules_file,
     "../../deploy/monitoring/dashboard.json": dashboard_file,
     "settings.md": settings_page,
+    "optimizations.md": optimizations_page,
     "commands.md": commands_page,
     "metrics.md": metrics_page,
     "sys.md": sys_page,

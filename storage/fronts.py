@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from journal.event import Event
+from storage.optimizations import ENABLED
 
 DELETED_MIN = 32
 """So many deleted keys are worth a note."""
@@ -47,6 +48,8 @@ class Fronts:
         A scan that has met no key at all gives b"" as `first`, and the note stays: the next scan must never begin before `low`."""
         starts = self.starts
         if first < low or snapshot < self.newest or (deleted < DELETED_MIN and low not in starts):
+            return
+        if not ENABLED.tombstone_skip:
             return
         starts.pop(low, None)
         if len(starts) >= STARTS_MAX:

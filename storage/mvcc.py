@@ -23,6 +23,7 @@ from storage import keys
 from storage.columns import ColumnScan, RowScan
 from storage.entries import EntryScan
 from storage.fronts import Fronts
+from storage.optimizations import ENABLED
 from storage.pages import AFTER_VERSIONS
 from storage.readcache import KnownRange, ReadCache
 from storage.recent import RecentVersions
@@ -122,7 +123,7 @@ class VersionedStore:
         """As `get` for each of them, keys of one table."""
         if not keys:
             return []
-        if self.layers or snapshot < self.settled_us:
+        if self.layers or snapshot < self.settled_us or not ENABLED.batched_reads:
             get = self.get
             return [get(key, snapshot) for key in keys]
         recent, cache = self.recent, self.cache
@@ -239,7 +240,7 @@ class VersionedStore:
         self, low: bytes, high: bytes, snapshot: int, places: Sequence[int], added: Sequence[Any]
     ) -> ColumnScan | RowScan:
         """All rows of a table, only some of their columns: see `storage.columns.ColumnScan`."""
-        if snapshot < self.settled_us:
+        if snapshot < self.settled_us or not ENABLED.column_pages:
             return RowScan(self.scan_apart(low, high, snapshot), places, added)
         return ColumnScan(self, low, high, snapshot, places, added)
 
@@ -295,7 +296,7 @@ class NearScan:
             assert self._after is not None
             low, high = (self._low, self._after) if self._reverse else (self._after, self._high)
             place = low[: keys.PREFIX_LENGTH]
-            if place.endswith(_ROWS):
+            if place.endswith(_ROWS) or not ENABLED.index_pages:
                 self._rest = self._store.scan_apart(low, high, self._snapshot, reverse=self._reverse)
             else:
                 self._rest = EntryScan(self._store, place, low, high, self._snapshot, reverse=self._reverse)

@@ -7,16 +7,204 @@ because that is the lowest package that has optimizations with switches.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Collection
+from dataclasses import dataclass, fields
 
 
 @dataclass(slots=True)
 class Switches:
-    """Which optimizations are in use.
+    """Which optimizations are in use. Each entry says what the optimization does, then its precondition.
 
     Attributes:
+        constant_folding: compute calls and casts of constants while planning. The function is immutable; an error is
+            left to execution.
+        boolean_simplification: simplify AND, OR, NOT, CASE and IS NULL with constant or repeated operands. Repeated
+            operands are not volatile.
+        or_to_in_list: `x = 1 OR x = 2` becomes `x IN (1, 2)`. One operator, an operand that is not volatile, constants
+            or parameters.
+        or_factoring: `(a AND b) OR (a AND c)` becomes `a AND (b OR c)`. `a` is not volatile.
+        date_comparisons: a date compared with a timestamp is compared with a date. The timestamp is a constant without
+            time zone.
+        cte_inlining: a WITH query becomes a subquery. It is used once, and is not recursive, volatile, locking, writing
+            or MATERIALIZED.
+        filter_pushdown: conditions move below projections, joins, groups, windows and set operations. They are not
+            volatile, and only leakproof ones pass a security barrier.
+        subquery_joins: EXISTS, IN and their negations in WHERE become semi and anti joins. Only filters of the subquery
+            are correlated; NOT IN has no NULL on either side.
+        anti_joins: `LEFT JOIN … WHERE c IS NULL` becomes an anti join. The test is false for every row of the right
+            side.
+        outer_join_reduction: an outer join becomes an inner one. A condition above it rejects its null-extended rows.
+        implied_conditions: `x = 5` and the join condition `x = y` give `y = 5`. Plain equalities; the join does not
+            preserve the side of `y`.
+        or_side_conditions: an OR over both sides of a join also filters each side. Every arm restricts that side, which
+            the join does not preserve.
+        transitive_equalities: `a = b AND b = c` gives `a = c`. Columns of one type in inner joins.
+        limit_pushdown: LIMIT moves below a projection. The projection is not volatile.
+        primary_key_scans: read a key or a range of the primary key that rows are stored under. The compared values do
+            not depend on the row and are not volatile.
+        index_scans: the same through a B-tree index. It is valid, and the conditions include its predicate.
+        list_scans: IN and `= ANY` look up each distinct value. The comparison is the key type's equality.
+        prefix_scans: LIKE reads a key range. The pattern is a constant with a fixed prefix.
+        inverted_index_scans: a GIN index proposes rows. Its operator class knows the operator; the condition is tested
+            again.
+        or_scans: an OR reads the union of several paths. Each arm has a path; the condition is tested again.
+        ordered_scans: an index supplies a sort order. Directions and NULL placement agree, forward or in reverse.
+        incremental_sort: under a LIMIT, a sort stops reading early. The input is ordered by the leading sort keys.
+        ordered_groups: GROUP BY returns each group when the next begins. The input is ordered by grouping keys; no
+            grouping sets.
+        min_max_scans: min and max read one row. An index orders the argument, and the aggregate has no FILTER.
+        catalog_lookups: a system catalog looks rows up by a column. The condition is an equality, and is tested again.
+        hash_lookups: a correlated scan without an index reads a hash table that is built once. Its other conditions are
+            neither correlated nor volatile.
+        hashed_exists: a correlated EXISTS becomes membership in a set that is built once. It is correlated by
+            equalities only, and is not volatile.
+        join_reordering: inner joins are ordered by cost. Volatile conditions stay above them, LATERAL items after what
+            they refer to.
+        join_search: all orders of an expensive join are compared. It has five to nine relations.
+        hash_joins: join through a hash table. An equality agrees with the hash keys of its type. FULL JOIN does so
+            regardless.
+        index_joins: look the inner side up for each outer row. It is a table with a path for the join condition, and is
+            not volatile.
+        unique_joins: a semi join is planned as an inner one, and a hash table holds single rows. A unique index or
+            GROUP BY makes the join key unique.
+        lateral_flattening: a LATERAL subquery becomes a plain join. Only its filter and select list are correlated; it
+            is not volatile or a security barrier.
+        inline_plans: compile a plan to a plain function that never yields. Its work is bounded whatever the data.
+        subquery_memoization: remember a correlated subquery's result by its outer values. It depends on nothing else
+            and is not volatile; equal values are identical.
+        hashed_subqueries: IN (SELECT …) as an expression tests a hash set. The equality agrees with the hash keys of
+            its type.
+        hashed_lists: a long IN list is a hash set. Its items are constants or parameters, with such an equality.
+        invariant_hoisting: compute an expression once per execution. It has no columns and is not volatile.
+        precompiled_patterns: compile a LIKE pattern or regular expression with the plan. It is a valid constant.
+        top_n_sort: a sort under a LIMIT drops rows that cannot be among the first. No WITH TIES.
+        numeric_cache: reuse decoded values of a numeric column. Equal stored forms decode to identical values.
+        spilling: sorts, hash tables and row sets continue on disk beyond work_mem. Their values can be serialized. Off,
+            they fail with 53200 beyond 512 MB.
+        bulk_inserts: INSERT and COPY store rows in batches. No ON CONFLICT or RETURNING needs single rows.
+        bulk_foreign_keys: a bulk insert checks each distinct foreign key value once. The constraint is validated and
+            MATCH SIMPLE, and equal values have equal keys.
+        narrow_updates: UPDATE skips constraints and indexes. They are immutable and use no assigned column; the
+            constraints are validated.
+        write_only_buffers: COPY and index builds pack their writes at once. The transaction ends with the statement,
+            which does not read them, and their keys are distinct.
+        clustered_keys: store rows under their primary key instead of a row id. The table is empty or is being
+            rewritten.
+        late_keys: a primary key added to a table with rows is a separate index, so that the table is not rewritten. The
+            rows have row ids.
+        recent_writes: keep the newest versions of recently written keys. Every write since a known commit timestamp is
+            recorded.
+        row_cache: keep rows that an index or join led to. A write evicts the row, and the reader's snapshot is not
+            older than the cached version.
+        range_cache: keep the first entries of short key ranges, with the same rule for every key in the range.
+        index_pages: keep stretches of an index in pages, with the same rule for every key in the page.
+        column_pages: keep the columns that full scans read in pages, with the same rule. The transaction has not
+            written the table.
+        batched_reads: read the rows of several index entries in key order with one iterator. No large transaction is
+            being applied, and the snapshot is recent.
+        tombstone_skip: a scan starts behind a run of deleted keys. Nothing has been written into the run since it was
+            seen.
+        row_hints: guess the row id for an integer primary key that is a separate index. The row found is checked; not
+            in SERIALIZABLE.
+        row_counts: count(*) of a whole table uses its maintained row count. The count is that of the snapshot; the
+            transaction has no writes and is not SERIALIZABLE.
+        literal_lifting: statements that differ only in literals share a plan. A literal that the plan depends on is
+            part of the cache key.
+        plan_cache: sessions share plans. Catalog version, statistics, role, search path and the settings that affect
+            binding are the same.
+        bulk_values: a long VALUES list is planned as one row over a list of parameters. Its rows have the same shape.
+        extended_fast_path: Bind, Execute and Sync are answered in one step. Catalog, privileges, settings and formats
+            are those of the previous execution.
+        optimistic_execution: a statement that reads ranges starts without a task, and restarts in one if it takes long.
+            It is not volatile and has sent nothing.
+        forking: a long statement continues in a forked worker. Its reads, writes and locks can be returned to the node.
     """
+
+    # Planner rewrites
+    constant_folding: bool = True
+    boolean_simplification: bool = True
+    or_to_in_list: bool = True
+    or_factoring: bool = True
+    date_comparisons: bool = True
+    cte_inlining: bool = True
+    filter_pushdown: bool = True
+    subquery_joins: bool = True
+    anti_joins: bool = True
+    outer_join_reduction: bool = True
+    implied_conditions: bool = True
+    or_side_conditions: bool = True
+    transitive_equalities: bool = True
+    limit_pushdown: bool = True
+
+    # Access paths
+    primary_key_scans: bool = True
+    index_scans: bool = True
+    list_scans: bool = True
+    prefix_scans: bool = True
+    inverted_index_scans: bool = True
+    or_scans: bool = True
+    ordered_scans: bool = True
+    incremental_sort: bool = True
+    ordered_groups: bool = True
+    min_max_scans: bool = True
+    catalog_lookups: bool = True
+    hash_lookups: bool = True
+    hashed_exists: bool = True
+
+    # Joins
+    join_reordering: bool = True
+    join_search: bool = True
+    hash_joins: bool = True
+    index_joins: bool = True
+    unique_joins: bool = True
+    lateral_flattening: bool = True
+
+    # Compiler and executor
+    inline_plans: bool = True
+    subquery_memoization: bool = True
+    hashed_subqueries: bool = True
+    hashed_lists: bool = True
+    invariant_hoisting: bool = True
+    precompiled_patterns: bool = True
+    top_n_sort: bool = True
+    numeric_cache: bool = True
+    spilling: bool = True
+
+    # Writes
+    bulk_inserts: bool = True
+    bulk_foreign_keys: bool = True
+    narrow_updates: bool = True
+    write_only_buffers: bool = True
+    clustered_keys: bool = True
+    late_keys: bool = True
+
+    # Storage
+    recent_writes: bool = True
+    row_cache: bool = True
+    range_cache: bool = True
+    index_pages: bool = True
+    column_pages: bool = True
+    batched_reads: bool = True
+    tombstone_skip: bool = True
+    row_hints: bool = True
+    row_counts: bool = True
+
+    # Sessions
+    literal_lifting: bool = True
+    plan_cache: bool = True
+    bulk_values: bool = True
+    extended_fast_path: bool = True
+    optimistic_execution: bool = True
+    forking: bool = True
 
 
 ENABLED = Switches()
 """The switches of this process. Test an attribute where the optimization is chosen; do not copy it at import time."""
+
+NAMES = tuple(field.name for field in fields(Switches))
+
+
+def turn_off(names: Collection[str]) -> None:
+    """Turn the named optimizations off, or every one for "all", and all others on."""
+    for name in NAMES:
+        setattr(ENABLED, name, name not in names and "all" not in names)

@@ -27,6 +27,7 @@ from typing import Any, NamedTuple, Protocol
 from journal.event import Event
 from storage import keys
 from storage.fronts import Fronts
+from storage.optimizations import ENABLED
 from storage.pages import Begun, Page, Pages
 
 ITEM_BYTES = 130
@@ -135,13 +136,15 @@ class ReadCache:
 
     def keep_row(self, lately: Lately, key: bytes, value: bytes) -> None:
         """Keep the newest version of a row, unless it is long."""
-        if len(value) > VALUE_BYTES_MAX:
+        if len(value) > VALUE_BYTES_MAX or not ENABLED.row_cache:
             return
         lately.rows[key] = value
         self._count(len(key) + len(value) + ITEM_BYTES)
 
     def keep_range(self, low: bytes, found: KnownRange, *, reverse: bool) -> None:
         """Keep the newest state of the range of all keys that begin with `low`."""
+        if not ENABLED.range_cache:
+            return
         lately = self.of(low)
         if len(low) not in lately.lengths:
             if len(lately.lengths) >= LENGTHS_MAX:

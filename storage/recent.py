@@ -20,6 +20,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from journal.event import Event
+from storage.optimizations import ENABLED
 
 KEYS_MAX = 10_000
 """Keys of one generation."""
@@ -59,7 +60,7 @@ class RecentVersions:
         for event in events:
             writes = event.writes
             commit_ts = event.commit_ts
-            if event.more or event.part or len(writes) > EVENT_WRITES_MAX:
+            if event.more or event.part or len(writes) > EVENT_WRITES_MAX or not ENABLED.recent_writes:
                 self._forget(commit_ts)
                 young = self.young
                 continue

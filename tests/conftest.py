@@ -1,8 +1,7 @@
 """Fixtures that several test packages share.
 
-With `SLICE_MS_MAX=0` in the environment every node that does not say otherwise runs all statements that it can in copies of itself, and with
-`SLICE_MS_MAX=0.5` it leaves most of them in the middle: all answers must be the same (frontend/offload). With `SMALL_MEMORY=1` statements keep nothing in
-memory that can be on disk (tests/small_memory.py), and with `KEYS_BESIDE=1` no table has its rows under its primary key (tests/keys_beside.py): the same holds.
+Two environment variables change every node that a test starts, and must not change any answer (docs/optimizations.md):
+`OPTIMIZATIONS_OFF=all` (or a list of names) and `TINY_THRESHOLDS=1`.
 """
 
 from __future__ import annotations

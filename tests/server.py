@@ -21,7 +21,6 @@ from loadtest.target import foreign_environment, free_port
 from tests.stopwatch import stopwatch
 
 READY_SECONDS_MAX = 30.0
-_VARIANTS = ("SMALL_MEMORY", "KEYS_BESIDE")
 LIBRARIES = "aiohttp.web, sqlglot, uvloop, rocksdict, msgspec, cryptography.x509, prometheus_client, click, pysyncobj"
 LIBRARIES_SECONDS = 0.4
 """What loading them takes on the machine that limits of starting are written for."""
@@ -45,9 +44,10 @@ class Server:
 
     Attributes:
         dsn: for psycopg; `port` for anything else.
-        settings: of the node, by name; with `SLICE_MS_MAX` in the environment that one, too.
+        settings: of the node, by name. `OPTIMIZATIONS_OFF` in the environment is the default of `optimizations_off`.
         environment: further variables for the process.
-        module: what is run; with `SMALL_MEMORY` or `KEYS_BESIDE` in the environment the test module of that name.
+        module: what is run; `tests.tiny_thresholds` with `TINY_THRESHOLDS` in the environment.
+        checkout: the source tree that it is run from, and `python` the interpreter.
         descriptors_max: how many files it may open; 0: as many as this process.
         ready_seconds: how long the last start took until the node said that it is ready.
     """
@@ -55,11 +55,13 @@ class Server:
     def __init__(self, directory: Path | None = None, **settings: str) -> None:
         self._temporary = None if directory else tempfile.TemporaryDirectory(prefix="boreal-test-")
         self.directory = directory or Path(self._temporary.name if self._temporary else "")
-        if "SLICE_MS_MAX" in os.environ:
-            settings.setdefault("slice_ms_max", os.environ["SLICE_MS_MAX"])
+        if "OPTIMIZATIONS_OFF" in os.environ:
+            settings.setdefault("optimizations_off", os.environ["OPTIMIZATIONS_OFF"])
         self.settings = settings
         self.environment: dict[str, str] = {}
-        self.module = next((f"tests.{name.lower()}" for name in _VARIANTS if name in os.environ), "deploy.cli")
+        self.module = "tests.tiny_thresholds" if "TINY_THRESHOLDS" in os.environ else "deploy.cli"
+        self.checkout = Path(__file__).parent.parent
+        self.python = sys.executable
         self.descriptors_max = 0
         self.port = free_port()
         self.http_port = free_port()
@@ -87,12 +89,12 @@ class Server:
         self.directory.mkdir(parents=True, exist_ok=True)
         with self.log.open("ab") as log:
             self.process = subprocess.Popen(
-                [sys.executable, "-m", self.module, "start", "--data", str(self.data)]
+                [self.python, "-m", self.module, "start", "--data", str(self.data)]
                 + ["--pg-port", str(self.port), "--http-port", str(self.http_port)],
                 stdout=subprocess.PIPE,
                 stderr=log,
                 env={**foreign_environment(), **self.environment, **settings},
-                cwd=Path(__file__).parent.parent,
+                cwd=self.checkout,
                 preexec_fn=self._limit if self.descriptors_max else None,
             )
         assert self.process.stdout is not None
@@ -125,11 +127,11 @@ class Server:
     def verify(self) -> dict[str, object]:
         """`boreal verify --json` of the stopped node; its report."""
         done = subprocess.run(
-            [sys.executable, "-m", "deploy.cli", "verify", "--data", str(self.data), "--json"],
+            [self.python, "-m", "deploy.cli", "verify", "--data", str(self.data), "--json"],
             capture_output=True,
             text=True,
             check=False,
-            cwd=Path(__file__).parent.parent,
+            cwd=self.checkout,
             env=foreign_environment(),
         )
         report: dict[str, object] = json.loads(done.stdout)

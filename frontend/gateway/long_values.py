@@ -15,6 +15,7 @@ from frontend.sql.parser.long_expressions import read_expressions
 from frontend.sql.parser.long_values import Column, LongValues, read
 from frontend.types import oids
 from frontend.types.columns import column_reader
+from storage.optimizations import ENABLED
 
 if TYPE_CHECKING:
     from frontend.context import Context
@@ -37,7 +38,7 @@ class PreparedRows(NamedTuple):
 
 def find_values(sql: str) -> LongValues | None:
     """The long list of rows in a text."""
-    return read(sql) or read_expressions(sql)
+    return (read(sql) or read_expressions(sql)) if ENABLED.bulk_values else None
 
 
 def literal_rows(context: Context, values: LongValues, planned: PlannedStatement) -> list[tuple[Any, ...]] | None:

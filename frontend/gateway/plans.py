@@ -23,6 +23,7 @@ from frontend.types import oids
 from frontend.types.registry import type_by_oid
 from frontend.wire import messages
 from storage.catalog import is_temporary
+from storage.optimizations import ENABLED
 
 if TYPE_CHECKING:
     from frontend.context import Context
@@ -107,7 +108,7 @@ class PlannedStatement:
         self.tag = "INSERT 0" if bound.command == "INSERT" else bound.command
         self.refusal = refusal
         is_short = not compiled.inline and not bound.volatile and is_bounded(bound.plan, but_for_scans=True)
-        self.tries = TRIES if is_short else 0
+        self.tries = TRIES if is_short and ENABLED.optimistic_execution else 0
         self._descriptions: dict[tuple[int, ...], bytes] = {}
 
     def check_rights(self) -> None:

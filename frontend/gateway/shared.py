@@ -66,6 +66,7 @@ from journal.event import Proposal, Provenance, Verdict
 from journal.histogram import Histogram
 from journal.proposals.large_transaction import Chunk
 from storage.catalog import MaterializedView
+from storage.optimizations import ENABLED
 from storage.spilled import Overflow
 from storage.temporary import TemporaryStore
 
@@ -330,7 +331,7 @@ class Gateway:
         found = self.prepared_plans.get(key)
         if found is None:
             found = self._plan(context, node, parameter_types, lifted=False)
-            if not found.bound.momentary:
+            if not found.bound.momentary and ENABLED.plan_cache:
                 self.prepared_plans.put(key, found)
         return found
 
@@ -344,6 +345,8 @@ class Gateway:
         """
         text = parsed.source if whole is None else whole
         if whole is not None and len(whole) > LIFTED_CHARACTERS_MAX:  # read once, planned as it is, and not kept
+            return self._plan_literally(context, parsed.statement), ()
+        if not ENABLED.literal_lifting:
             return self._plan_literally(context, parsed.statement), ()
         key, values = fingerprint(text)
         literals: Sequence[Any] = values or ()
@@ -403,7 +406,7 @@ class Gateway:
             planned = self._plan_as_written(context, text)
             again.fixed = list(range(len(literals)))
         lifted = LiftedPlan(planned, again.lifted, again.fixed)
-        if planned.bound.momentary:
+        if planned.bound.momentary or not ENABLED.plan_cache:
             return lifted
         if lifted.fixed:
             self.plans.put((key, scope, lifted.fixed_values(literals)), lifted)

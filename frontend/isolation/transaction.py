@@ -45,6 +45,7 @@ from storage.messages import (
     message_key,
     notification_key,
 )
+from storage.optimizations import ENABLED
 from storage.spilled import MergedScan, Overflow, SpilledWrites, in_memory
 from storage.temporary import AnyScan, AnyStore
 
@@ -294,7 +295,7 @@ class Transaction:
 
     def count_rows(self, storage: int) -> int | None:
         """How many rows a table has, where that is known without reading them."""
-        if self.writes or self.serializable:
+        if self.writes or self.serializable or not ENABLED.row_counts:
             return None
         return self.store.count_rows(storage, self.snapshot)
 

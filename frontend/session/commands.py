@@ -32,6 +32,7 @@ from frontend.sql.plan.logical import Column
 from frontend.stream.slots import position_of_snapshot
 from frontend.types import oids
 from storage.catalog import CHECKPOINT_ROLE_OID, Table, View, is_temporary
+from storage.optimizations import ENABLED
 
 if TYPE_CHECKING:
     from frontend.session.client import Client
@@ -373,7 +374,7 @@ def _run_ddl(client: Client, node: syntax.Statement, text: str, arguments: Argum
         raise SqlError("25006", f"cannot execute {command_name(node)} in a read-only transaction")
     if index_jobs.is_concurrent(node):
         raise SqlError("25001", f"{command_name(node)} CONCURRENTLY cannot be executed from a function")
-    if client.block.is_alone and _writes_last(node):
+    if client.block.is_alone and _writes_last(node) and ENABLED.write_only_buffers:
         transaction.unread = UnreadWrites()
     environment = SessionEnvironment(client, arguments)
     tag = yield from execute_ddl(client, node, text, environment)

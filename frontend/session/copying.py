@@ -62,6 +62,7 @@ from storage.catalog import AnyView, MaterializedView, Table, View, is_temporary
 from storage.catalog import Column as TableColumn
 from storage.catalog import Sequence as CatalogSequence
 from storage.keys import prefix, successor
+from storage.optimizations import ENABLED
 from storage.rows import columns_decoder
 
 if TYPE_CHECKING:
@@ -219,7 +220,7 @@ def _copy_in(client: Client, node: syntax_commands.Copy) -> Generator[Signal, No
     transaction = client.block.current()
     options, recoder, decoder, inserter = yield from client.turns.settle(lambda: _prepared(client, node))
     if client.block.is_alone and inserter.writes_columns and not is_temporary(inserter.table.oid):
-        transaction.unread = UnreadWrites()
+        transaction.unread = UnreadWrites() if ENABLED.write_only_buffers else None
     code = 1 if options.format == "binary" else 0
     recoded = None if recoder is None or code else TextInPieces(recoder.encoding)
     copy_input = client.copy_input = CopyInput()
@@ -292,7 +293,9 @@ class _Inserter:
         self._plain = self._row_inserter(planned)
         has_units = any(column.type == oids.INTERVAL and column.typmod >= 0 for column in columns)
         convert = self._convert if binary or has_units else None
-        self._assemble = assembler(planned.bound.plan, self.columns, convert, client.context)
+        self._assemble = (
+            assembler(planned.bound.plan, self.columns, convert, client.context) if ENABLED.bulk_inserts else None
+        )
         insert = planned.bound.plan
         self._writer = row_writer(insert.target) if self._assemble is not None and isinstance(insert, Insert) else None
         self._references: Gathered | None = None

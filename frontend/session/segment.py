@@ -23,6 +23,7 @@ from frontend.session.prepared import PreparedStatement, expand_formats
 from frontend.sql.parser import syntax, syntax_commands
 from frontend.types.integers import SURE_BYTES, SURE_DIGITS
 from frontend.wire import messages
+from storage.optimizations import ENABLED
 
 if TYPE_CHECKING:
     from frontend.gateway.plans import BoundedCache
@@ -131,7 +132,7 @@ class PreparedSegment:
 def gather(client: Client, segments: BoundedCache[bytes, PreparedSegment], body: bytes) -> PreparedSegment | None:
     """What the hot path needs for such a Bind message, kept for the next; None where it is not for the hot path."""
     head = messages.bind_head(body)
-    if head is None or client.replies.untold or client.block.must_plan_again:
+    if head is None or client.replies.untold or client.block.must_plan_again or not ENABLED.extended_fast_path:
         return None
     bind = messages.parse_bind(body)
     prepared = client.statements.by_name.get(bind.statement)

@@ -79,6 +79,7 @@ WRONG_VALUES = {
     "copies_max": -1,
     "copy_bytes_max": 0,
     "slice_ms_max": -1,
+    "optimizations_off": ["hash_join"],
     "drain_seconds": -0.1,
     "log_level": "loud",
     "log_format": "xml",

@@ -32,6 +32,7 @@ from frontend.sql.plan.equivalence import has_hash
 from frontend.types import oids
 from frontend.types.jsondata import is_document
 from frontend.types.registry import hash_key, sort_key, type_by_oid
+from storage.optimizations import ENABLED
 from storage.records import record_class
 from storage.type_forms import form_of
 
@@ -195,7 +196,7 @@ class Expressions:
 
     def _hoisted(self, expression: logical.Expression, binding: Binding) -> Binding:
         """Computed once: before the first row, or where a CASE, AND or OR decides whether it is at all, with the first row that asks."""
-        if is_atom(binding.code) or not self._invariant(expression):
+        if is_atom(binding.code) or not ENABLED.invariant_hoisting or not self._invariant(expression):
             return binding
         if not self._lazy:
             return Binding(self.function.hoist(binding.code), binding.nullable)
@@ -242,7 +243,7 @@ class Expressions:
     def _precompiled(self, expression: logical.Call, implementation: Any) -> str | None:
         """A function of the first argument, where the others are constants (a LIKE pattern)."""
         others = expression.arguments[1:]
-        if implementation.precompile is None or not others:
+        if implementation.precompile is None or not others or not ENABLED.precompiled_patterns:
             return None
         constants = [item.value for item in others if isinstance(item, logical.Constant) and item.value is not None]
         if len(constants) < len(others):
@@ -538,7 +539,7 @@ class Expressions:
 
     def _set_of(self, expression: logical.InList, scope: Scope) -> tuple[str, bool, str] | None:
         """(local of the set, whether it certainly has no NULL, hash function) where the list is long and constant."""
-        if len(expression.items) < 5 or not self._in_list_items(expression):
+        if len(expression.items) < 5 or not self._in_list_items(expression) or not ENABLED.hashed_lists:
             return None
         if not is_plain_equality(expression.comparison):
             return None

@@ -22,6 +22,7 @@ from frontend.sql.compiler.writers import row_writer
 from frontend.sql.executor import modifying, spilling
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.physical import HashJoin, NestedLoop
+from storage.optimizations import ENABLED
 
 BATCH_ROWS = 256
 
@@ -155,7 +156,7 @@ def produce_insert(pipe: Pipeline, node: logical.Insert, scope: Scope, needed: N
         if node.columns:
             _returned(pipe, node, {**scope, node.xmax_id: Binding("0", False)}, row, consume)
 
-    many = conflict is None and not node.columns and function.kind != "plain"
+    many = conflict is None and not node.columns and function.kind != "plain" and ENABLED.bulk_inserts
     gatherer = new_references.gatherer(node.target) if many and listens else None
     if many and (gatherer is not None or not listens):
         _insert_in_batches(pipe, node, scope, used, built, gathers, gatherer)

@@ -19,6 +19,7 @@ from frontend.sql.compiler.foreign_keys import CHUNK, EMPTY, Row, Yields
 from frontend.sql.executor.key_types import is_alike
 from frontend.types import oids
 from storage.catalog import Constraint, Table
+from storage.optimizations import ENABLED
 
 if TYPE_CHECKING:
     from frontend.context import Context
@@ -127,7 +128,7 @@ def gatherer(target: WriteTarget) -> Callable[[], Gathered] | None:
     """What makes a `Gathered` for each statement that inserts into the table; None where its rows have to be looked at one by one."""
     table = target.table
     for constraint in target.checked_later:
-        if constraint.kind != "f" or not constraint.validated or constraint.match_full:
+        if constraint.kind != "f" or not constraint.validated or constraint.match_full or not ENABLED.bulk_foreign_keys:
             return None
         parent = next((other for other in target.parents if other.oid == constraint.foreign_table), None)
         types = [table.columns[number - 1].type for number in constraint.columns]

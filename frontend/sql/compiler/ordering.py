@@ -20,6 +20,7 @@ from frontend.sql.plan import logical
 from frontend.sql.plan.physical import PresortedSort
 from frontend.types import oids
 from frontend.types.registry import hash_key, sort_key
+from storage.optimizations import ENABLED
 
 NEGATABLE = frozenset(
     [oids.INT2, oids.INT4, oids.INT8, oids.OID, oids.DATE, oids.TIMESTAMP, oids.TIMESTAMPTZ, oids.TIME]
@@ -240,7 +241,7 @@ def produce_limit(pipe: Pipeline, node: logical.Limit, scope: Scope, needed: Nee
                     name = module.fresh("goal")
                     function.line(f"{name} = {goal} if {count} is not None else {1 << 60}")
                     goal = name
-            if goal is not None and isinstance(node.input, logical.Sort):
+            if goal is not None and isinstance(node.input, logical.Sort) and ENABLED.top_n_sort:
                 with pipe.plans.watched(pipe, node.input, counted) as watching:
                     _sorted(pipe, node.input, scope, needed, watching, goal)
             else:

@@ -27,6 +27,7 @@ from frontend.sql.plan import logical, walk
 from frontend.sql.plan.physical import AccessPath, HashJoin, HashLookup, NestedLoop
 from frontend.sql.plan.walk import conjuncts
 from frontend.types.registry import hash_key, type_by_oid
+from storage.optimizations import ENABLED
 
 if TYPE_CHECKING:
     pass
@@ -59,7 +60,7 @@ class CompiledPlan:
 
 def compile_plan(statement: logical.BoundStatement, *, instrument: bool = False) -> CompiledPlan:
     """Generate and compile the code of a planned statement. `instrument`: count rows and time for EXPLAIN ANALYZE."""
-    inline = not instrument and is_bounded(statement.plan)
+    inline = ENABLED.inline_plans and not instrument and is_bounded(statement.plan)
     compiler = PlanCompiler(Module(inline), instrument)
     function = compiler.statement(statement)
     run: Callable[[ExecutionState], Iterator[Any]] = function
@@ -359,7 +360,7 @@ class PlanCompiler:
         call = f"{name}({', '.join(['state', *arguments])})"
         if function.kind != "plain":
             call = f"(yield from {call})"
-        if arguments and (not keyed or walk.is_volatile(plan)):
+        if arguments and (not keyed or walk.is_volatile(plan) or not ENABLED.subquery_memoization):
             return call
         frame = function.need("frame")
         moves = self.rounds.reads(plan)
@@ -433,7 +434,8 @@ class PlanCompiler:
         operands = [expressions.value(operand, scope) for operand in expression.operands]
         single = len(ids) == 1
         plain = (
-            not expression.all
+            ENABLED.hashed_subqueries
+            and not expression.all
             and single
             and is_plain_equality(expression.comparison)
             and isinstance(expression.comparison, logical.Call)
@@ -441,6 +443,7 @@ class PlanCompiler:
         )
         key = hash_key(plan.columns[0].type) if plain else None
         hashed_rows = not single and not expression.all and _is_row_equality(expression.comparison, len(ids))
+        hashed_rows = hashed_rows and ENABLED.hashed_subqueries
         row_keys = tuple([hash_key(column.type) for column in plan.columns]) if hashed_rows else ()
 
         def gather(pipe: Pipeline, inner: Scope) -> str:

@@ -18,6 +18,7 @@ from frontend.sql.plan.physical import AccessPath
 from frontend.types import oids
 from frontend.types.registry import hash_key
 from storage.keys import prefix, successor
+from storage.optimizations import ENABLED
 from storage.rows import decode_stored, restorer, table_decoder, values_added_later
 from storage.type_forms import form_of
 
@@ -408,7 +409,7 @@ def _row_point(reader: _Reader, path: AccessPath, scope: Scope, names: list[str]
 
 def _has_hints(path: AccessPath) -> bool:
     is_integer = len(path.key) == 1 and path.key[0].type in _SIGNED and path.equals != (None,)
-    return is_integer and path.index is not None and path.index.primary
+    return is_integer and path.index is not None and path.index.primary and ENABLED.row_hints
 
 
 def _hinted_point(reader: _Reader, path: AccessPath, scope: Scope, number: str) -> None:

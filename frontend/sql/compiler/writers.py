@@ -51,6 +51,7 @@ from frontend.sql.plan import logical
 from frontend.types.registry import type_by_oid
 from storage.catalog import Index, Table
 from storage.keys import KeyColumn, column_encoder, prefix, successor
+from storage.optimizations import ENABLED
 from storage.rows import heads_decoder, row_encoder, table_decoder
 
 if TYPE_CHECKING:
@@ -141,6 +142,8 @@ class RowWriter:
 
     def updater(self, changed: frozenset[int]) -> Callable[..., bytes]:
         """(transaction, key, old, new, context) → the row's key after it, for updates that assign these attributes."""
+        if not ENABLED.narrow_updates:
+            changed = frozenset([column.number for column in self.table.columns if not column.dropped])
         found = self._updaters.get(changed)
         if found is None:
             module = Module(plain=True)

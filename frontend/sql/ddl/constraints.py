@@ -13,12 +13,14 @@ import msgspec
 
 from frontend.builtin.catalogue import cast_between, operator_named
 from frontend.errors import SqlError, unsupported
+from frontend.isolation.unread import keep_readable
 from frontend.rights import denied
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import expressions, indexes, names, rewrite
 from frontend.sql.ddl.options import INDEX_OPTIONS, checked_options
 from frontend.types import oids
 from storage.catalog import Column, Constraint, Index, MaterializedView, Schema, Table, is_temporary
+from storage.optimizations import ENABLED
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -111,7 +113,12 @@ def _add_key(environment: DdlEnvironment, table: Table, node: syntax_commands.Co
     elif not fresh:
         yield from rewrite.build_index(environment, changed, index)
         if primary:
-            environment.draft.put(_not_null(changed, index))
+            changed = _not_null(changed, index)
+            environment.draft.put(changed)
+            if not ENABLED.late_keys:
+                for _ in keep_readable(environment.transaction):
+                    yield []
+                yield from rewrite.cluster_on_primary_key(environment, changed)
 
 
 def _key_constraint(index: Index, node: syntax_commands.Constraint) -> Constraint:

@@ -28,6 +28,7 @@ from frontend.system import registry
 from frontend.types.registry import type_by_oid
 from storage import keys
 from storage.catalog import Column, Constraint, Index, Table, is_temporary
+from storage.optimizations import ENABLED
 from storage.rows import table_decoder
 
 if TYPE_CHECKING:
@@ -231,11 +232,20 @@ def under_primary_key(environment: DdlEnvironment, table: Table) -> tuple[Table]
     """What has to be put into the draft for a table with a new, empty storage, so that it keeps its rows under its primary key if it has one."""
     if table.primary_key is None or table.row_key:
         return (table,)
+    if not ENABLED.clustered_keys:  # the caller may have returned the index's id for reuse
+        return (msgspec.structs.replace(table, next_index_id=table.next_index_id + 1),)
     index = environment.draft.catalog.index(table.primary_key.index)
     return (
         msgspec.structs.replace(table, row_key=table.primary_key.columns),
         msgspec.structs.replace(index, index_id=0, holds_rows=True, primary_beside=False),
     )
+
+
+def cluster_on_primary_key(environment: DdlEnvironment, table: Table) -> Work:
+    """Rewrite a table whose primary key is a separate index, so that its rows are stored under that key."""
+    records = under_primary_key(environment, in_new_storage(environment, table, only_moves=True))
+    environment.draft.put(*records)
+    yield from rewrite_rows(environment, table, records[0])
 
 
 def _complete_indexes(environment: DdlEnvironment, table: Table, only_kept: bool) -> None:

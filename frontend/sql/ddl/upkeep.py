@@ -112,9 +112,7 @@ def _put_in_order(environment: DdlEnvironment, table: Table) -> Work:
     if table.row_key or table.primary_key is None or table.primary_key.index != table.clustered_on:
         return
     names.require_no_pending(environment, table, "CLUSTER")
-    records = rewrite.under_primary_key(environment, rewrite.in_new_storage(environment, table, only_moves=True))
-    environment.draft.put(*records)
-    yield from rewrite.rewrite_rows(environment, table, records[0])
+    yield from rewrite.cluster_on_primary_key(environment, table)
 
 
 def _check_verbose(options: Sequence[Option]) -> None:

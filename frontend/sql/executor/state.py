@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 from frontend.errors import SqlError
 from frontend.sql.executor.temporary_files import TemporaryFiles
+from storage.optimizations import ENABLED
 
 if TYPE_CHECKING:
     from frontend.context import Context
@@ -100,6 +101,9 @@ class ExecutionState:
             before = used = 0
         used += (count - before) * (ELEMENT_BYTES + size_of(newest))
         is_full = used > (self.hash_bytes_max if hashed else self.work_bytes_max)
+        if is_full and not ENABLED.spilling:
+            hold(used)
+            is_full = False
         self._kept[slot] = _NOTHING if is_full else (count, used)
         return is_full
 

@@ -24,6 +24,7 @@ from frontend.sql.plan.walk import conjuncts
 from frontend.types import oids
 from storage.catalog import Catalog, Index, Table
 from storage.keys import KeyColumn, is_indexable
+from storage.optimizations import ENABLED
 
 RANGE_SHARE = 1 / 3
 BOTH_SHARE = 0.02
@@ -362,15 +363,15 @@ def candidates(
         if not all(part in conditions for part in shape.predicate):
             continue
         candidate = _line_up(shape, conditions, own, table_rows, shares)
-        if candidate is not None:
+        if candidate is not None and (ENABLED.primary_key_scans if shape.index is None else ENABLED.index_scans):
             found.append(candidate)
     for shape in shares.shapes(scan, inverted=True):
-        if all(part in conditions for part in shape.predicate):
+        if all(part in conditions for part in shape.predicate) and ENABLED.inverted_index_scans:
             candidate = _search(shape, conditions, own, table_rows)
             if candidate is not None:
                 found.append(candidate)
     for condition in conditions:
-        if _is_or(condition):
+        if _is_or(condition) and ENABLED.or_scans:
             candidate = _either(scan, condition, conditions, table_rows, shares)
             if candidate is not None:
                 found.append(candidate)
@@ -509,7 +510,7 @@ def _end(
 ) -> tuple[AccessPath, float, float]:
     """What comes after the equalities: a list, a prefix, or a range. (path, its share of the rows, how many look-ups)"""
     many = next((match for match in matches if match.kind in ("in", "any")), None)
-    if many is not None:
+    if many is not None and ENABLED.list_scans:
         answered.append(many.condition)
         used.append(many.condition)
         count = float(len(many.items)) if many.kind == "in" else LIST_LENGTH
@@ -521,7 +522,7 @@ def _end(
         assert sample is not None
         return path, min(shares.equal(key, sample) * count, 1.0), count
     like = next((match for match in matches if match.kind == "like"), None)
-    if like is not None:
+    if like is not None and ENABLED.prefix_scans:
         used.append(like.condition)
         if like.exact:
             answered.append(like.condition)
@@ -554,7 +555,7 @@ def virtual_key(
     scan: logical.VirtualScan, conditions: Sequence[logical.Expression]
 ) -> tuple[int, logical.Expression] | None:
     """(position of a column, value) of an equality by which the relation can look its rows up; the condition is tested again."""
-    if not scan.relation.is_indexed:
+    if not scan.relation.is_indexed or not ENABLED.catalog_lookups:
         return None
     own = walk.produced_columns(scan)
     for column, position in zip(scan.columns, scan.positions, strict=True):

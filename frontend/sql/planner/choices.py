@@ -38,6 +38,7 @@ from frontend.sql.planner.rewrite import push, rewrite
 from frontend.sql.planner.statistics import NoStatistics, TableStatistics
 from frontend.types import oids
 from storage.catalog import Catalog
+from storage.optimizations import ENABLED
 
 SMALL_ROWS = 1000.0
 GROUP_KEYS_TRIED = 2
@@ -62,7 +63,7 @@ def _hashed_exists(exists: logical.Exists) -> logical.Expression:
     plan = exists.plan
     while isinstance(plan, logical.Project):
         plan = plan.input
-    if not isinstance(plan, logical.Filter) or walk.is_volatile(plan):
+    if not isinstance(plan, logical.Filter) or walk.is_volatile(plan) or not ENABLED.hashed_exists:
         return exists
     made = frozenset().union(*[produced(item) for item in walk.walk(plan.input) if isinstance(item, logical.Plan)])
     if references(plan.input) - made:
@@ -237,7 +238,7 @@ class Planner(JoinPlanner):
             return None
         outside = frozenset().union(*[_from_outside(part, own) for part in outer])
         values, keys, types, rest = equalities(outer, outside, own)
-        if not keys or walk.is_volatile(tuple(conditions)):
+        if not keys or walk.is_volatile(tuple(conditions)) or not ENABLED.hash_lookups:
             return None
         inside = [part for part in conditions if not any(part is item for item in outer)]
         found = HashLookup(
@@ -262,7 +263,7 @@ class Planner(JoinPlanner):
 
     def _repeated(self, scan: logical.Scan) -> frozenset[int]:
         """The numeric attributes of a large table whose values it is worth to keep (`executor/stored_numbers.py`)."""
-        if self.statistics.rows(scan.table) < SMALL_ROWS:
+        if self.statistics.rows(scan.table) < SMALL_ROWS or not ENABLED.numeric_cache:
             return frozenset()
         numbers = [
             attribute
@@ -330,7 +331,7 @@ class Planner(JoinPlanner):
     def _limit(self, node: logical.Limit) -> logical.Plan:
         source = node.input
         # A projection does not change how many rows there are: below the limit's place it is computed for fewer.
-        if isinstance(source, logical.Project) and not walk.is_volatile(source.expressions):
+        if isinstance(source, logical.Project) and not walk.is_volatile(source.expressions) and ENABLED.limit_pushdown:
             inner = replace(node, columns=source.input.columns, input=source.input)
             return replace(source, input=self._limit(inner), expressions=self.expressions(source.expressions))
         count, offset = self.expressions(node.count), self.expressions(node.offset)
@@ -386,7 +387,7 @@ class Planner(JoinPlanner):
             if ordered is None:
                 continue
             if count < len(keys):
-                if wanted is None:
+                if wanted is None or not ENABLED.incremental_sort:
                     break
                 ordered = PresortedSort(columns=node.columns, input=ordered, keys=keys, presorted=count)
             elif wanted is not None and walk.is_volatile(node.input):
@@ -421,7 +422,7 @@ class Planner(JoinPlanner):
             return self._ordered_join(scan, conditions, keys, wanted)
         if isinstance(scan, logical.VirtualScan):
             return self._ordered_virtual(scan, conditions, keys)
-        if isinstance(scan, logical.Scan):
+        if isinstance(scan, logical.Scan) and ENABLED.ordered_scans:
             return self._ordered_scan(scan, conditions, keys, wanted)
         if conditions:
             inner = self._ordered(scan, keys, wanted)
@@ -515,7 +516,7 @@ class Planner(JoinPlanner):
         self, node: logical.Aggregate, keys: Sequence[logical.SortKey], wanted: float | None
     ) -> logical.Plan | None:
         """Groups that are complete when the next one begins, since the rows come in the order of their keys."""
-        if node.grouping_sets is not None or not node.keys:
+        if node.grouping_sets is not None or not node.keys or not ENABLED.ordered_groups:
             return None
         places = {column.id: place for place, column in enumerate(node.columns[: len(node.keys)])}
         wanted_keys = [key.expression for key in keys]
@@ -553,7 +554,7 @@ class Planner(JoinPlanner):
                 assert condition is not None
                 inner = logical.Filter(columns=base.columns, input=base, condition=condition)
                 ordered = self._ordered(inner, [key], 1.0)
-                if ordered is not None:
+                if ordered is not None and ENABLED.min_max_scans:
                     one = logical.Constant(type=oids.INT8, value=1)
                     limited = logical.Limit(columns=source.columns, input=ordered, count=one, offset=None)
                     first, whole = replace(node, input=limited), self._others(node)

@@ -17,6 +17,7 @@ from frontend.types.datetime import (
     TIMESTAMP_NEGATIVE_INFINITY,
 )
 from frontend.types.zones import MICROSECONDS_PER_DAY
+from storage.optimizations import ENABLED
 
 _FLIPPED = {"=": "=", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
 _WITHIN_A_DAY = {"<": "<=", "<=": "<=", ">": ">", ">=": ">"}
@@ -35,7 +36,7 @@ def by_date(expression: logical.Expression) -> logical.Expression:
     date, moment = expression.arguments
     if date.type == oids.TIMESTAMP:
         date, moment, operator = moment, date, _FLIPPED[operator]
-    if date.type != oids.DATE or moment.type != oids.TIMESTAMP:
+    if date.type != oids.DATE or moment.type != oids.TIMESTAMP or not ENABLED.date_comparisons:
         return expression
     if not isinstance(moment, logical.Constant) or moment.value is None:
         return expression

@@ -11,6 +11,7 @@ from itertools import combinations
 
 from frontend.sql.compiler.expressions import is_plain_equality
 from frontend.sql.plan import logical
+from storage.optimizations import ENABLED
 
 CLASS_MAX = 8
 """With more columns that are all equal nothing is derived: it would be many conditions."""
@@ -70,7 +71,7 @@ def implied(parts: Sequence[logical.Expression]) -> list[logical.Expression]:
     return [
         replace(example[first.type], arguments=(first, second))  # type: ignore[call-arg]
         for members in sets.values()
-        if 2 < len(members) <= CLASS_MAX
+        if 2 < len(members) <= CLASS_MAX and ENABLED.transitive_equalities
         for first, second in combinations(members, 2)
         if frozenset([first.id, second.id]) not in said
     ]

@@ -28,6 +28,7 @@ from frontend.sql.planner.access import candidates, conjunction, filtered, shape
 from frontend.sql.planner.equalities import implied, independent
 from frontend.sql.planner.estimates import Estimates, fixed_columns, reference_to
 from storage.catalog import Catalog
+from storage.optimizations import ENABLED
 
 BEGINNINGS_MAX = 3
 """Relations that a join of many may begin with: the smallest."""
@@ -117,7 +118,7 @@ class JoinPlanner(Estimates):
         self, node: logical.Join, conditions: Sequence[logical.Expression], wanted: float | None = None
     ) -> logical.Plan:
         """A join with all that it joins, under conditions. `wanted`: so many rows will be asked for; None: all."""
-        if not joins_each_once(node, self.catalog):
+        if not joins_each_once(node, self.catalog) or not ENABLED.join_reordering:
             joined = self._outer_join(node, wanted)
             return filtered(joined, self.expressions(tuple(conditions)))
         relations, parts, fixed = taken_apart(node, conditions, self.catalog)
@@ -134,7 +135,7 @@ class JoinPlanner(Estimates):
                 best, least = plan, cost
         assert best is not None
         if least > SEARCHED_COST_MIN and FEW_RELATIONS <= len(relations) <= SEARCHED_RELATIONS_MAX:
-            best = self._searched(relations, parts, wish, least) or best
+            best = (self._searched(relations, parts, wish, least) if ENABLED.join_search else None) or best
         return filtered(best, self.expressions(tuple(fixed)))
 
     def join_in_order(
@@ -272,7 +273,7 @@ class JoinPlanner(Estimates):
         planned_right = self.physical(right)
         rows = self.joined(kind, left, planned_right, conditions)
         plans = [self._joined_in_memory(kind, left, planned_right, conditions, columns, wish)]
-        if kind in ("inner", "left", "semi", "anti"):
+        if kind in ("inner", "left", "semi", "anti") and ENABLED.index_joins:
             looped = self._index_loop(kind, left, right, conditions, columns)
             if looped is not None:
                 plans.append(looped)
@@ -289,7 +290,7 @@ class JoinPlanner(Estimates):
         columns: tuple[logical.Column, ...],
         wish: Wish,
     ) -> logical.Plan:
-        if kind == "inner":
+        if kind == "inner" and ENABLED.lateral_flattening:
             flat = self._without_lateral(left, right, conditions, columns, wish)
             if flat is not None:
                 return flat
@@ -313,7 +314,7 @@ class JoinPlanner(Estimates):
         left_keys, right_keys, types, residual = equalities(conditions, left_ids, right_ids)
         may_swap = kind == "inner" and not wish.ordered and wish.part == 1.0
         left_rows, right_rows = self.rows(left), self.rows(right)
-        if not left_keys:
+        if not left_keys or not (ENABLED.hash_joins or kind == "full"):
             condition = conjunction(self.expressions(tuple(conditions)))
             if kind == "full" and condition is not None and references(condition) & (left_ids | right_ids):
                 raise SqlError(
@@ -334,7 +335,9 @@ class JoinPlanner(Estimates):
             right_keys=self.expressions(tuple(right_keys)),
             key_types=tuple(types),
             residual=conjunction(self.expressions(tuple(residual))),
-            unique=kind not in ("right", "full") and is_unique(right, right_keys, self.catalog),
+            unique=ENABLED.unique_joins
+            and kind not in ("right", "full")
+            and is_unique(right, right_keys, self.catalog),
         )
 
     def _without_lateral(
@@ -429,7 +432,7 @@ def joins_each_once(node: logical.Plan, catalog: Catalog | None) -> bool:
         return False
     if node.kind == "inner":
         return True
-    if references(node.right) & produced(node.left):
+    if references(node.right) & produced(node.left) or not ENABLED.unique_joins:
         return False
     _, keys, _, _ = equalities(conjuncts(node.condition), produced(node.left), produced(node.right))
     return bool(keys) and is_unique(node.right, keys, catalog)

@@ -32,6 +32,7 @@ from frontend.sql.planner.leakproof import is_leakproof
 from frontend.sql.planner.subqueries import pulled_up, split, without_match
 from frontend.types import oids
 from frontend.types.registry import type_by_oid
+from storage.optimizations import ENABLED
 
 TRUE = logical.Constant(type=oids.BOOL, value=True)
 FALSE = logical.Constant(type=oids.BOOL, value=False)
@@ -100,6 +101,8 @@ def simplify(expression: logical.Expression) -> logical.Expression:
     """One expression whose parts are simple already."""
     if isinstance(expression, logical.Call):
         return by_date(_fold(expression))
+    if not ENABLED.boolean_simplification and not isinstance(expression, logical.Cast | logical.ApplyTypmod):
+        return expression
     if isinstance(expression, logical.BooleanOperation):
         return _simplify_boolean(expression)
     if isinstance(expression, logical.Not):
@@ -127,6 +130,8 @@ def simplify(expression: logical.Expression) -> logical.Expression:
 
 def _fold(expression: logical.Call | logical.Cast | logical.ApplyTypmod) -> logical.Expression:
     """The value of a function of constants. Errors are raised when, and only if, it is evaluated; so is what takes long."""
+    if not ENABLED.constant_folding:
+        return expression
     try:
         if isinstance(expression, logical.ApplyTypmod):
             return _value_with_typmod(expression)
@@ -203,7 +208,7 @@ def _simplify_boolean(expression: logical.BooleanOperation) -> logical.Expressio
     if len(parts) == 1:
         return parts[0]
     if decisive:
-        parts = _equalities_to_list(parts)
+        parts = _equalities_to_list(parts) if ENABLED.or_to_in_list else parts
         if len(parts) == 1:
             return parts[0]
         return _with_shared_parts(replace(expression, arguments=tuple(parts)))
@@ -218,7 +223,7 @@ def _with_shared_parts(expression: logical.BooleanOperation) -> logical.Expressi
         for part in arms[0]
         if all(any(part == other for other in arm) for arm in arms[1:]) and not walk.is_volatile(part)
     ]
-    if not shared:
+    if not shared or not ENABLED.or_factoring:
         return expression
     rest = [[part for part in arm if not any(part == other for other in shared)] for arm in arms]
     if not all(rest):
@@ -308,7 +313,7 @@ def _simplify_case(case: logical.CaseExpression) -> logical.Expression:
 
 
 def _inline_with(plan: logical.Plan) -> logical.Plan:
-    if not isinstance(plan, logical.With):
+    if not isinstance(plan, logical.With) or not ENABLED.cte_inlining:
         return plan
     kept: list[logical.CteDefinition] = []
     body = plan.body
@@ -389,6 +394,8 @@ def push(plan: logical.Plan, conditions: list[logical.Expression]) -> logical.Pl
     if conditions:
         conditions = [condition for condition in conditions if condition != TRUE]
         conditions.sort(key=has_subquery)  # what is cheap decides first
+        if not ENABLED.filter_pushdown:
+            return filtered(push(plan, []), conditions)
     if isinstance(plan, logical.Filter):
         return _push_filter(plan, conditions)
     if isinstance(plan, logical.Project):
@@ -512,9 +519,10 @@ def _push_join(plan: logical.Join, conditions: list[logical.Expression]) -> logi
         return push(unmatched, conditions)
     left_ids, right_ids = produced(plan.left), produced(plan.right)
     kind = plan.kind
-    if kind in ("left", "full") and any(_rejects_null(item, right_ids) for item in conditions):
+    strict = conditions if ENABLED.outer_join_reduction else []
+    if kind in ("left", "full") and any(_rejects_null(item, right_ids) for item in strict):
         kind = "inner" if kind == "left" else "right"
-    if kind in ("right", "full") and any(_rejects_null(item, left_ids) for item in conditions):
+    if kind in ("right", "full") and any(_rejects_null(item, left_ids) for item in strict):
         kind = "inner" if kind == "right" else "left"
     plan = replace(plan, kind=kind)
     own = conjuncts(plan.condition)
@@ -572,7 +580,7 @@ def _implied(
             if isinstance(column, logical.ColumnRef) and isinstance(value, logical.Constant | logical.ParameterRef):
                 values[column.id] = value
     found: list[logical.Expression] = []
-    for condition in joining if values else ():
+    for condition in joining if values and ENABLED.implied_conditions else ():
         if isinstance(condition, logical.Call) and is_plain_equality(condition):
             used = references(condition)
             if used & values.keys() and used & other and used <= other | values.keys():
@@ -593,7 +601,7 @@ def _sides_of_or(joining: Sequence[logical.Expression], side: logical.Plan) -> l
             [part for part in conjuncts(arm) if references(part) and references(part) <= ids]
             for arm in condition.arguments
         ]
-        if not all(arms):
+        if not all(arms) or not ENABLED.or_side_conditions:
             continue
         implied = _simplified(replace(condition, arguments=tuple([conjunction(arm) or TRUE for arm in arms])))
         if not any(isinstance(item, logical.Filter) and implied in conjuncts(item.condition) for item in _below(side)):

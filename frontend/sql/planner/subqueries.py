@@ -16,6 +16,7 @@ from frontend.sql.plan import logical, walk
 from frontend.sql.plan.walk import conjuncts
 from frontend.sql.planner.access import conjunction, filtered, has_subquery
 from frontend.sql.planner.nullability import never_null
+from storage.optimizations import ENABLED
 
 _SUPPLIES_VALUES = (
     logical.CaseExpression, logical.DistinctTest, logical.InList, logical.NullIf, logical.Quantified, logical.RowComparison,
@@ -35,6 +36,8 @@ def split(
 
 def pulled_up(source: logical.Plan, condition: logical.Expression) -> logical.Plan | None:
     """A join of `source` that has the rows for which a subquery condition is TRUE; None where it stays an expression."""
+    if not ENABLED.subquery_joins:
+        return None
     if isinstance(condition, logical.Exists):
         return _exists_join(source, condition, "semi")
     if isinstance(condition, logical.Not) and isinstance(condition.operand, logical.Exists):
@@ -167,7 +170,8 @@ def without_match(plan: logical.Join, conditions: Sequence[logical.Expression]) 
     right_ids = produced(plan.right)
     for condition in conditions:
         if (
-            isinstance(condition, logical.NullTest)
+            ENABLED.anti_joins
+            and isinstance(condition, logical.NullTest)
             and not condition.negated
             and isinstance(condition.operand, logical.ColumnRef)
             and condition.operand.id in right_ids

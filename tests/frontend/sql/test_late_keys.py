@@ -1,7 +1,7 @@
 """A primary key that comes after the rows: the table is not written again, and a read by the key costs what it does in any other table.
 
 Method: what definitions put into their transactions, and the keys that a read asks the transaction for. What users see of it is compared with
-PostgreSQL by tests/compat/sql/late_primary_keys.sql, and by all other tests with `KEYS_BESIDE=1`.
+PostgreSQL by tests/compat/sql/late_primary_keys.sql, and by all other tests with `OPTIMIZATIONS_OFF=clustered_keys`.
 """
 
 from __future__ import annotations

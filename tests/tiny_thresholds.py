@@ -1,0 +1,86 @@
+"""A node whose batch sizes, cache sizes and cost minimums are tiny, so that small tables cross every limit.
+
+`python -m tests.tiny_thresholds start …` is `boreal start …`. With `TINY_THRESHOLDS=1` in the environment, every node that
+the tests start is such a node. The constants are replaced from outside, so production code has no test mode.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from importlib import import_module
+
+from deploy.cli import main
+from frontend.session.limits import Limits
+
+CONSTANTS: dict[str, dict[str, float]] = {
+    "frontend.gateway.plans": {"PLANS_MAX": 8, "COST_KNOWN_MIN": 300.0},
+    "frontend.gateway.shared": {"LARGE_TRANSACTION_WRITES": 200, "FRAGMENT_BYTES": 4096, "PARSED_TEXT_MAX": 200},
+    "frontend.isolation.readset": {"KEYS_MAX": 16, "RANGES_MAX": 4},
+    "frontend.isolation.transaction": {"UNDONE_AT_ONCE": 7},
+    "frontend.isolation.unread": {"PIECE_WRITES": 50},
+    "frontend.offload.changes": {"PACKET_WRITES": 7},
+    "frontend.session.copying": {"ROWS_PER_YIELD": 5, "ROWS_AT_ONCE": 3},
+    "frontend.session.portals": {"LITTLE_BYTES": 0, "PIECE_ROWS": 7},
+    "frontend.sql.compiler.aggregates": {"GROUPS_GIVEN": 2},
+    "frontend.sql.compiler.foreign_keys": {"CHUNK": 3},
+    "frontend.sql.compiler.joins": {"BLOCKS_MAX": 2},
+    "frontend.sql.compiler.modifications": {"BATCH_ROWS": 3},
+    "frontend.sql.compiler.relations": {"VALUES_CODE_MAX": 2},
+    "frontend.sql.compiler.scans": {"CHUNK": 7, "INDEX_CHUNK": 5, "FEW": 1, "FIRST_CHUNK": 1},
+    "frontend.sql.compiler.source": {"WORK_MAX": 16},
+    "frontend.sql.ddl.rewrite": {"CHUNK_ROWS": 5, "PRESENT_MAX": 3},
+    "frontend.sql.ddl.sorting": {"RUN_LENGTH": 8, "SORTED_MAX": 100},
+    "frontend.sql.executor.inverted": {"CHUNK_ENTRIES": 4},
+    "frontend.sql.executor.operators": {"MEMO_ENTRIES_MAX": 4},
+    "frontend.sql.executor.row_hints": {"PAUSE_READS": 1},
+    "frontend.sql.executor.sorting": {"SORT_RUN": 16, "MERGE_CHUNK": 4, "RUNS_MAX": 4},
+    "frontend.sql.executor.spilling": {"PIECE_ROWS_MAX": 8, "RECENT_MAX": 4},
+    "frontend.sql.parser.long_values": {"ROWS_MIN": 2},
+    "frontend.sql.planner.choices": {"SMALL_ROWS": 4.0},
+    "frontend.sql.planner.joins": {"FEW_RELATIONS": 2, "SEARCHED_COST_MIN": 0.0},
+    "frontend.sql.planner.statistics": {"FEW_ROWS": 4.0, "ANALYZED_ROWS_MIN": 10},
+    "storage.fronts": {"DELETED_MIN": 1, "STARTS_MAX": 2},
+    "storage.mvcc": {"NEAR_ROWS": 3, "ITERATOR_EVENTS_MAX": 5},
+    "storage.pages": {"PAGE_ROWS": 6},
+    "storage.readcache": {"EVENT_WRITES_MAX": 20},
+    "storage.recent": {"KEYS_MAX": 30},
+    "storage.scans": {"TOMBSTONE_LIMIT": 8, "SKIP_LIMIT": 2, "LAYER_STEPS": 8},
+}
+"""By module. A constant that no longer exists stops the node from starting."""
+
+SETTINGS = {"slice_ms_max": "0.5", "transaction_memory_bytes": str(32 << 10)}
+"""Defaults of the node: statements are forked in mid-execution, and write buffers go to disk."""
+
+WORK_BYTES = 1
+"""In place of work_mem: an operator spills whenever it checks its memory."""
+
+
+def shrink_constants() -> None:
+    """Replace the constants, also in the modules that have imported them by name."""
+    replacements = {
+        (name, getattr(import_module(module), name)): value
+        for module, constants in CONSTANTS.items()
+        for name, value in constants.items()
+    }
+    for module_name, module in list(sys.modules.items()):
+        if module_name.startswith(("frontend.", "storage.")):
+            for (name, default), value in replacements.items():
+                if vars(module).get(name) is default:
+                    setattr(module, name, value)
+
+
+_refresh = Limits.refresh
+
+
+def _refresh_and_shrink(limits: Limits) -> None:
+    _refresh(limits)
+    limits.work_bytes_max = limits.hash_bytes_max = WORK_BYTES
+
+
+if __name__ == "__main__":
+    shrink_constants()
+    Limits.refresh = _refresh_and_shrink  # type: ignore[method-assign]
+    for setting, text in SETTINGS.items():
+        os.environ.setdefault(f"BOREAL_{setting.upper()}", text)
+    main()
