@@ -30,7 +30,7 @@ CONSTANTS: dict[str, dict[str, float]] = {
     "frontend.sql.compiler.scans": {"CHUNK": 7, "INDEX_CHUNK": 5, "FEW": 1, "FIRST_CHUNK": 1},
     "frontend.sql.compiler.source": {"WORK_MAX": 16},
     "frontend.sql.ddl.rewrite": {"CHUNK_ROWS": 5, "PRESENT_MAX": 3},
-    "frontend.sql.ddl.sorting": {"RUN_LENGTH": 8, "SORTED_MAX": 100},
+    "frontend.sql.ddl.sorting": {"RUN_LENGTH": 16, "SORTED_MAX": 100},
     "frontend.sql.executor.inverted": {"CHUNK_ENTRIES": 4},
     "frontend.sql.executor.operators": {"MEMO_ENTRIES_MAX": 4},
     "frontend.sql.executor.row_hints": {"PAUSE_READS": 1},

@@ -159,8 +159,8 @@ def readable(source: TableSource) -> logical.Expression | None:
                 break
             parts += [bind_condition(query, item.using) for item in policies.restrictive if item.using is not None]
             parts.append(_any_of(alternatives))
-    if len(parts) == 1:
-        return parts[0]
+    if len(parts) < 2:
+        return parts[0] if parts else None
     return logical.BooleanOperation(type=oids.BOOL, operator="and", arguments=tuple(parts))
 
 

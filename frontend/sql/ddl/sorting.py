@@ -86,7 +86,7 @@ class SortedWrites:
         self._end_run()
         runs, self._runs = self._runs, []
         places = [0] * len(runs)
-        step = max(1, self._count // RUN_LENGTH)
+        step = min(max(1, self._count // RUN_LENGTH), RUN_LENGTH)
         keys = sorted([key for run in runs for key, _, _ in run[::step]])
         count, self._count, self._bytes = self._count, 0, 0
         greatest = self._greatest

@@ -1,0 +1,232 @@
+"""Each switch changes what a node executes, and not what it answers.
+
+Method: a node runs in this process. Every switch has statements to which its optimization applies; they run with the switch
+off and on. For planner and compiler the generated code must differ, while it is the same in two runs with the switch on.
+For the others a witness, the name of a called function or a piece of generated code, must appear on one side only.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import sys
+import threading
+from collections.abc import Iterator
+from types import FrameType
+from urllib.request import urlopen
+
+import psycopg
+import pytest
+
+from deploy.config import Config
+from deploy.node import Node
+from frontend.sql.compiler.source import Module
+from loadtest.target import free_port
+from storage import optimizations
+from tests.server import Server
+
+TABLES = """
+create table t (id int primary key, a int, b int, s text, d date, n numeric, tags int[]);
+insert into t select i, i % 500, i % 7, 'v' || i, date '2024-01-01' + i, i % 3, array[i] from generate_series(1, 3000) i;
+create index on t (a); create index on t (s); create index on t using gin (tags);
+create table u (id int primary key, a int not null, b int);
+insert into u select i, i, i % 3 from generate_series(1, 20) i;
+analyze t; analyze u
+"""
+
+CHANGES_CODE = {
+    "constant_folding": "select a + (1 + 2) from u",
+    "boolean_simplification": "select a from u where b = 1 and b = 1",
+    "or_to_in_list": "select a from u where b = 1 or b = 2",
+    "or_factoring": "select a from u where (b = 1 and a > 5) or (b = 1 and a < 2)",
+    "date_comparisons": "select id from t where d < timestamp '2024-01-05 12:00'",
+    "cte_inlining": "with w as (select * from u) select a from w",
+    "filter_pushdown": "select * from (select id from u) q where id = 1",
+    "subquery_joins": "select id from u where exists (select from t where t.b = u.b)",
+    "anti_joins": "select t.id from t left join u on u.b = t.b where u.a is null",
+    "outer_join_reduction": "select t.id from t left join u on u.b = t.b where u.a = 1",
+    "implied_conditions": "select t.id from t left join u on u.b = t.b where t.b = 1",
+    "or_side_conditions": "select t.id from t join u using (a) where (t.b = 1 and u.b = 2) or (t.b = 2 and u.b = 1)",
+    "transitive_equalities": "select 1 from u x join t on t.b = x.a join u y on y.a = t.b where x.b = 1 and y.b = 2",
+    "limit_pushdown": "select * from (select a + 1 from (select a from u order by b, a) q) r limit 2",
+    "primary_key_scans": "select a from t where id = 1",
+    "index_scans": "select id from t where a = 1",
+    "list_scans": "select a from t where id in (1, 2)",
+    "prefix_scans": "select a from t where s like 'v123%'",
+    "inverted_index_scans": "select a from t where tags @> array[1]",
+    "or_scans": "select b from t where id = 7 or a = 1",
+    "ordered_scans": "select id from t order by id desc limit 2",
+    "incremental_sort": "select a, b from t order by a, b limit 2",
+    "ordered_groups": "select a, count(*) from t group by a order by a limit 2",
+    "min_max_scans": "select max(a) from t",
+    "catalog_lookups": "select relkind from pg_class where relname = 'u'",
+    "hash_lookups": "select (select count(*) from t where t.b = u.b) from u",
+    "hashed_exists": "select exists (select from t where t.b = u.a) from u",
+    "join_reordering": "select 1 from t x cross join u y join u z on z.id = x.a and z.id = y.id where z.b = 1",
+    "hash_joins": "select 1 from u x join u y using (b)",
+    "index_joins": "select t.b from u join t on t.id = u.a",
+    "unique_joins": "select 1 from t join u on u.id = t.b",
+    "lateral_flattening": "select q.a from u x, lateral (select a from u y where y.b = x.b) q",
+    "inline_plans": "select a from u where id = 1",
+    "subquery_memoization": "select (select count(*) from u y where y.b < x.b) from u x",
+    "hashed_subqueries": "select a in (select b from u) from u",
+    "hashed_lists": "select a in (1, 2, 3, 5, 8) from u",
+    "invariant_hoisting": "select a + length(current_setting('timezone')) from u",
+    "precompiled_patterns": "select id from t where s like '%123'",
+    "top_n_sort": "select b from t order by b limit 2",
+    "numeric_cache": "select sum(n) from t",
+}
+
+FRESH = (
+    "drop table if exists c",
+    "create table c (id int, a int, b int)",
+    "insert into c select i, i % 5, i from generate_series(1, 1000) i",
+    "create index on c (a)",
+    "alter table c add primary key (id)",
+)
+"""A table of which nothing is cached."""
+
+WITNESSES = {
+    "join_search": ("JoinPlanner._searched", "explain select from t, t v, t w, t x, t y where t.b = v.b and v.b = w.b"),
+    "spilling": ("spill_sorted", "set work_mem = 64", "select s from t order by b, id", "reset work_mem"),
+    "bulk_inserts": ("insert_many", "insert into c select i from generate_series(2001, 2010) i"),
+    "bulk_foreign_keys": (
+        "Gathered.add",
+        "alter table c add foreign key (b) references t",
+        "insert into c select i, 1, 1 from generate_series(2001, 2010) i",
+    ),
+    "narrow_updates": ("not old_suffix = key", "update c set b = 0 where id = 1"),
+    "write_only_buffers": ("UnreadWrites.add", "create index on c (b)"),
+    "clustered_keys": ("not row_finder", "truncate c", "select b from c where id = 1"),
+    "late_keys": ("not rewrite_rows", "alter table c drop constraint c_pkey", "alter table c add primary key (b)"),
+    "recent_writes": ("not RecentVersions._forget", "update c set b = 0 where id = 1"),
+    "row_cache": ("ReadCache._count", "select b from t where id in (2501, 2502)"),
+    "range_cache": ("ReadCache._count", "select 1 from c where a = 1 limit 1"),
+    "index_pages": ("EntryScan.fetch", "select b from c where a = 1"),
+    "column_pages": ("ColumnScan.fetch", "select sum(b) from c"),
+    "batched_reads": ("VersionedStore._get_ascending", "select b from c where a = 1"),
+    "row_hints": ("row_finder", "select b from c where id = 1"),
+    "row_counts": ("not NearScan.fetch", "select count(*) from c"),
+    "literal_lifting": ("Gateway._plan_lifted", "select b from c where id = 1"),
+    "plan_cache": ("not Gateway._plan_lifted", "select b from c where id = 1"),
+    "bulk_values": ("literal_rows", "insert into c values " + ", ".join(f"({i}, 1, 1)" for i in range(2001, 2300))),
+    "extended_fast_path": (
+        "PreparedSegment.take_plan",
+        "select b from c where id = %s",
+        "select b from c where id = %s",
+    ),
+    "optimistic_execution": ("Runner.briefly", "select b from c where a = %s", "select b from c where a = %s"),
+}
+"""The witness, which after "not " appears only with the switch off; then the statements."""
+
+
+class TracedNode:
+    """A node on a thread of this process, and a session with it."""
+
+    def __init__(self, directory: str) -> None:
+        port = free_port()
+        self.loop = asyncio.new_event_loop()
+        self.thread = threading.Thread(target=self.loop.run_forever)
+        self.thread.start()
+        self.node = Node(Config(data_directory=directory, pg_port=port, http_port=0))
+        asyncio.run_coroutine_threadsafe(self.node.start(), self.loop).result()
+        self.connection = psycopg.connect(f"host=127.0.0.1 port={port} user=postgres", autocommit=True)
+        self.connection.execute(TABLES)
+
+    def close(self) -> None:
+        self.connection.close()
+        asyncio.run_coroutine_threadsafe(self.node.stop(), self.loop).result()
+        self.loop.call_soon_threadsafe(self.loop.stop)
+        self.thread.join()
+        self.loop.close()
+
+    def run(self, *statements: str, prepare: bool = False) -> tuple[list[str], set[str], str]:
+        """Return the last statement's rows, the functions that were called, and the code that was generated."""
+        called: set[str] = set()
+        sources: list[str] = []
+
+        def note(frame: FrameType, event: str, argument: object) -> None:
+            if event == "call":
+                called.add(frame.f_code.co_qualname)
+                if frame.f_code is Module.execute.__code__:
+                    sources.append(frame.f_locals["self"].source())
+
+        async def profile(on: bool) -> None:
+            sys.setprofile(note if on else None)
+
+        asyncio.run_coroutine_threadsafe(profile(True), self.loop).result()
+        try:
+            for sql in statements:
+                values = [1] if "%s" in sql else None
+                cursor = self.connection.execute(sql.encode(), values, prepare=prepare or bool(values))
+        finally:
+            asyncio.run_coroutine_threadsafe(profile(False), self.loop).result()
+        return sorted(map(repr, cursor)) if cursor.description else [], called, "\n".join(sources)
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TracedNode]:
+    traced = TracedNode(str(tmp_path_factory.mktemp("switches")))
+    yield traced
+    traced.close()
+
+
+@pytest.fixture(autouse=True)
+def _all_on_afterwards() -> Iterator[None]:
+    yield
+    optimizations.turn_off(())
+
+
+def test_every_switch_is_tested() -> None:
+    assert sorted([*CHANGES_CODE, *WITNESSES, "tombstone_skip", "forking"]) == sorted(optimizations.NAMES)
+
+
+@pytest.mark.parametrize("name", CHANGES_CODE)
+def test_switch_changes_generated_code(node: TracedNode, name: str) -> None:
+    runs = []
+    for number, off in enumerate([[], [], [name]]):
+        optimizations.turn_off(off)
+        rows, _, source = node.run(f"{CHANGES_CODE[name]} -- not the text of a cached plan: {number}", prepare=True)
+        runs.append((rows, source))
+    assert runs[0] == runs[1]
+    assert runs[2][0] == runs[0][0]
+    assert runs[2][1] != runs[0][1]
+
+
+@pytest.mark.parametrize("name", WITNESSES)
+def test_switch_changes_what_is_called(node: TracedNode, name: str) -> None:
+    witness, *statements = WITNESSES[name]
+    results, seen = [], []
+    for off in ([name], []):
+        optimizations.turn_off(off)
+        for sql in FRESH:
+            node.connection.execute(sql.encode())
+        if name == "plan_cache":
+            node.run(*statements)
+        rows, called, source = node.run(*statements)
+        results.append(rows)
+        text = witness.removeprefix("not ")
+        seen.append(text in called or (" " in text and text in source))
+    assert seen == ([True, False] if witness.startswith("not ") else [False, True])
+    assert results[0] == results[1] or name == "join_search"
+
+
+@pytest.mark.parametrize("off", [[], ["tombstone_skip"]])
+def test_tombstone_skip(node: TracedNode, off: list[str]) -> None:
+    optimizations.turn_off(off)
+    node.run(*FRESH, "delete from c where id < 400")
+    assert node.node.view is not None
+    fronts = node.node.view.store.fronts
+    fronts.clear()
+    assert node.run("select min(b) from c")[0] == ["(400,)"]
+    assert bool(fronts.starts) != bool(off)
+
+
+@pytest.mark.parametrize("off", ["", "forking"])
+def test_forking(off: str) -> None:
+    with Server(slice_ms_max="0", optimizations_off=off) as server, server.connect() as connection:
+        assert connection.execute("select count(*) from generate_series(1, 5000)").fetchall() == [(5000,)]
+        with urlopen(f"http://127.0.0.1:{server.http_port}/metrics") as answer:
+            forked = re.search(rb"^boreal_copies_made_total\S* (\S+)", answer.read(), re.MULTILINE)
+    assert forked is not None
+    assert bool(float(forked[1])) != bool(off)
