@@ -4,8 +4,8 @@
                                      └─ no ──▶ files       key ──▶ kind, number, value      0xff + number ──▶ key
 
 A transaction keeps its writes in a dict until they take `memory_bytes_max`; from then on `SpilledWrites` stands where the dict was, and new keys go to disk. They are numbered,
-because an event has its writes in the order in which they came, and because that is enough to take back what was new. An iterator of RocksDB sees what was
-there when it was made: a scan does not meet what its own statement writes.
+because an event has its writes in the order in which they came, and because that is enough to take back what was new and to hide it
+from a statement that began earlier (`frontend.isolation.visibility`).
 
 A copy of the process may read the files and not change them: there all that is written stays in memory (`become_copy`). While something of this module is at
 work no copy is made (`frontend.offload.leaving.SHARED`): one that went on in the middle of a write would have it alone.
@@ -109,6 +109,7 @@ class SpilledWrites(MutableMapping[bytes, Write]):
 
     Attributes:
         memory: what came first; in a copy of the process also what is new or other than in the files.
+        next_number: the number of the next key that goes to disk.
         replaced_bytes: of what was written over, and is kept by whoever may have to go back.
     """
 
@@ -129,7 +130,7 @@ class SpilledWrites(MutableMapping[bytes, Write]):
         self.memory = memory
         self.replaced_bytes = 0
         self._count = 0  # on disk
-        self._next = 0
+        self.next_number = 0
         self._last: dict[bytes, bytes] = {}  # the greatest key on disk, by its first bytes
         self._is_copy = False
         first = WriteBatch(raw_mode=True)
@@ -148,6 +149,14 @@ class SpilledWrites(MutableMapping[bytes, Write]):
             return default if found[1] == TAKEN_BACK else found
         stored = self._stored(key)
         return default if stored is None else (stored[_HEAD.size :], stored[0])
+
+    def get_older(self, key: bytes, number: int) -> Write | None:
+        """Like `get`, but ignore a key that went to disk with this number or a later one."""
+        if key in self.memory:
+            found: Write | None = self.get(key)
+            return found
+        stored = self._stored(key)
+        return None if stored is None or _HEAD.unpack_from(stored)[1] >= number else (stored[_HEAD.size :], stored[0])
 
     def _stored(self, key: bytes) -> bytes | None:
         if key > self._last.get(key[:_PLACE], b""):
@@ -220,7 +229,7 @@ class SpilledWrites(MutableMapping[bytes, Write]):
         assert not self._is_copy, "a copy of the process has no files to write to"
         batch = WriteBatch(raw_mode=True)
         put, last = batch.put, self._last
-        number = first = self._next
+        number = first = self.next_number
         for key, (value, kind) in entries.items():
             put(key, _HEAD.pack(kind, number) + value)
             put(_ORDER + _NUMBER.pack(number), key)
@@ -229,7 +238,7 @@ class SpilledWrites(MutableMapping[bytes, Write]):
             if key > last.get(place, b""):
                 last[place] = key
         self._write(batch)
-        self._next = number
+        self.next_number = number
         self._count += number - first
         return range(first, number)
 
@@ -270,15 +279,10 @@ class SpilledWrites(MutableMapping[bytes, Write]):
 
     # ── reading in order ───────────────────────────────────────────────────────────────────────────────────────────
 
-    def over(self, stored: Readable, low: bytes, high: bytes, *, reverse: bool) -> MergedScan:
-        """A scan of the range, with what is on disk over what is stored. Deleted rows are gone, and those in memory not yet there."""
-        return MergedScan(stored, _Range(self._database, low, high or _ORDER, reverse=reverse), reverse=reverse)
-
-    def __copy__(self) -> SpilledWrites:
-        """As it is now, for reading."""
-        copied = SpilledWrites.__new__(SpilledWrites)
-        vars(copied).update(vars(self), memory=dict(self.memory), _database=_Snapshot(self._database), _origin=self)
-        return copied
+    def over(self, stored: Readable, low: bytes, high: bytes, number: int, *, reverse: bool) -> MergedScan:
+        """Scan a range with the keys on disk whose numbers are below `number` laid over the stored ones."""
+        on_disk = _Range(self._database, low, high or _ORDER, number, reverse=reverse)
+        return MergedScan(stored, on_disk, reverse=reverse)
 
     # ── copies, and the end ────────────────────────────────────────────────────────────────────────────────────────
 
@@ -313,22 +317,11 @@ class _Keys(KeysView[bytes]):
         return not any(key in self._writes for key in other)
 
 
-class _Snapshot:
-    """The files as they were when this was made."""
-
-    def __init__(self, database: Any) -> None:
-        snapshot = database.snapshot()
-        self.items = snapshot.items
-
-    def get(self, key: bytes) -> bytes | None:
-        found = next(self.items(from_key=key), None)
-        return found[1] if found is not None and found[0] == key else None
-
-
 class _Range:
     """What is on disk in a range of keys, in chunks, as it was when this was made."""
 
-    def __init__(self, database: Any, low: bytes, high: bytes, *, reverse: bool) -> None:
+    def __init__(self, database: Any, low: bytes, high: bytes, number: int, *, reverse: bool) -> None:
+        self._number = _NUMBER.pack(number)
         self._items = database.items(backwards=reverse, from_key=high if reverse else low)
         self._low = low
         self._high = high
@@ -337,7 +330,7 @@ class _Range:
 
     def fetch(self, limit: int) -> list[tuple[bytes, bytes]]:
         found: list[tuple[bytes, bytes]] = []
-        size = 0
+        size = count = 0
         for key, value in self._items:
             if key >= self._high:
                 if self._reverse:
@@ -345,9 +338,11 @@ class _Range:
                 break
             if key < self._low:
                 break
-            found.append((key, value[_HEAD.size :]))
+            if value[1 : _HEAD.size] < self._number:
+                found.append((key, value[_HEAD.size :]))
             size += len(value)
-            if len(found) >= limit or size > limit * ROOM_BYTES:
+            count += 1
+            if count >= limit or size > limit * ROOM_BYTES:
                 return found
         else:
             raise unreadable()

@@ -69,6 +69,11 @@ class ScalarImplementation:
     precompile: Callable[..., Callable[[Any], Any]] | None = None
     blocking: bool = False
 
+    @property
+    def may_return_null(self) -> bool:
+        """Tell whether arguments that are not NULL can give NULL. The return annotation, which mypy checks, says so."""
+        return "None" in str(getattr(self.call, "__annotations__", {}).get("return", ""))
+
 
 class Accumulator(Protocol):
     """The state of one aggregate over one group."""

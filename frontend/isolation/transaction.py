@@ -6,6 +6,8 @@
 The write buffer maps a view key to (post-image, WriteKind). Writing a key twice composes the kinds (`_COMPOSED`): what
 counts is the difference to the snapshot, so that insert + delete is nothing and delete + insert is an exclusive update.
 
+A plan that writes reads through a `StatementView`, which hides the statement's own writes (`visibility.py`).
+
 For savepoints there is an undo list: every put records what it replaced, `rollback_to` walks it backwards. A statement of a READ COMMITTED
 transaction may have to run again (`frontend.isolation.claims`): then what it wrote is undone the same way. The first one that writes has
 nothing before it to go back to, so that it records nothing.
@@ -17,23 +19,23 @@ tests/frontend/bench_statements.py.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable, Iterable, Iterator, MutableMapping, Sequence
-from itertools import chain, islice
+from collections.abc import Callable, Iterable, Iterator, MutableMapping
+from itertools import islice
 from typing import Any, NamedTuple
+from weakref import ref
 
-from sortedcontainers import SortedList
+from sortedcontainers import SortedSet
 
 from frontend.errors import SqlError
 from frontend.isolation import claims as claiming
 from frontend.isolation import readset
 from frontend.isolation.claims import CLAIMS_MAX, STRENGTH_OF_KIND, STRENGTH_OF_LOCK, Claimed, Claims, KeyIsBusy, Waiter
 from frontend.isolation.limits import disk_errors, transaction_too_large
-from frontend.isolation.overlay import OverlayScan, written_over
 from frontend.isolation.unread import UnreadWrites, put_unread
+from frontend.isolation.visibility import Reader, StatementView
 from journal.event import LockStrength, Proposal, Provenance, WriteKind
 from journal.proposals.large_transaction import Chunk
 from storage.catalog import is_temporary
-from storage.columns import ColumnScan, RowScan
 from storage.keys import TEMPORARY_KEYS
 from storage.messages import (
     METADATA_KEY,
@@ -124,7 +126,7 @@ class TableLock(NamedTuple):
     rows: tuple[bytes, bytes]
 
 
-class Transaction:
+class Transaction(Reader):
     """Reads at `snapshot`, buffered writes, and the checks that COMMIT submits.
 
     Attributes:
@@ -152,8 +154,8 @@ class Transaction:
 
     __slots__ = (
         "_bytes_before", "_dependencies_before", "_get_stored", "_has_marks", "_marked", "_next_id", "_notified", "_notified_bytes", "_ordered", "_ranges_before", "_several_ids", "_statement_mark", "_txid", "_undo", "_unread_mark",
-        "_unsorted", "bytes", "bytes_max", "catalog_changes", "claimed", "claims", "dependencies", "locks", "movable", "next_row_id", "overflow", "patient",
-        "proposed", "ranges", "read_only", "reads", "serializable", "snapshot", "stays_in_node", "store", "table_locks", "told", "unread", "waiter", "writes",
+        "_unsorted", "_vanished", "_views", "bytes", "bytes_max", "catalog_changes", "claimed", "claims", "dependencies", "locks", "movable", "next_row_id", "overflow", "patient",
+        "proposed", "ranges", "read_only", "reads", "stays_in_node", "table_locks", "told", "unread", "waiter", "writes",
     )  # fmt: skip
 
     def __init__(
@@ -198,8 +200,10 @@ class Transaction:
         self.catalog_changes: set[int] = set()
         self.bytes = 0
         self._undo: list[tuple[int, bytes, Any]] | None = None
-        self._ordered: SortedList | None = None
+        self._ordered: SortedSet | None = None
         self._unsorted: list[bytes] = []  # keys written since `_ordered` was asked for
+        self._vanished: list[bytes] = []  # keys that may not be in memory, but that an open view may have to find
+        self._views: list[ref[StatementView]] = []
         self._notified: set[StoredNotification] | None = None  # (channel, payload); None: to be found in `writes`
         self._has_marks = False
         self._marked = 0  # what is before this place in `_undo` stays as it is
@@ -236,35 +240,20 @@ class Transaction:
         if written is not None:
             return written[0] or None
         if self.serializable:
-            self.reads.append(key)
-            if len(self.reads) > readset.KEYS_MAX:
-                self._remember_stretches()
+            self.note_read(key)
         return self._get_stored(key, self.snapshot)
 
+    @property
+    def has_writes(self) -> bool:
+        return bool(self.writes)
+
+    def written(self, key: bytes) -> Write | None:
+        return self.writes.get(key)
+
     def get_joined(self, key: bytes) -> bytes | None:
-        """As `get`, for a row that other rows lead to: it stays in memory for the next time."""
-        if self.serializable or key in self.writes:
+        if self.serializable or key in self.writes:  # HOT: without the call of `written`
             return self.get(key)
         return self.store.get_joined(key, self.snapshot)
-
-    def get_each(self, keys: Sequence[bytes], at_once: int = 0) -> Iterable[bytes | None]:
-        """As `get` for each of them, keys of one table.
-
-        Args:
-            at_once: so many are read before they are asked for; 0: all. What a serializable transaction does not come to has not been read.
-        """
-        if self.serializable:
-            return map(self.get, keys)
-        read, snapshot = self.store.get_each, self.snapshot
-        found: Iterable[bytes | None]
-        if not at_once or len(keys) <= at_once:
-            found = read(keys, snapshot)
-        else:
-            found = known = self.store.get_known(keys, snapshot)
-            if len(known) < len(keys):
-                places = range(len(known), len(keys), at_once)
-                found = chain(known, chain.from_iterable(read(keys[at : at + at_once], snapshot) for at in places))
-        return written_over(self.writes, keys, found) if self.writes else found
 
     def find(self, key: bytes) -> bytes | None:
         """As `get`, for who must not write the same key: if another transaction is changing it, or the row that it leads to, that one decides first."""
@@ -292,54 +281,84 @@ class Transaction:
         is_there = self._get_stored(key, _NEWEST) is not None
         return KeyIsBusy(key, claiming.LOOK) if is_there != was_there else None
 
-    def count_rows(self, storage: int) -> int | None:
-        """How many rows a table has, where that is known without reading them."""
-        if self.writes or self.serializable:
-            return None
-        return self.store.count_rows(storage, self.snapshot)
-
-    def scan(self, low: bytes, high: bytes, *, reverse: bool = False) -> AnyScan | MergedScan | OverlayScan:
-        """Visible pairs with low <= key < high, own writes (as they are now) included."""
+    def scan(self, low: bytes, high: bytes, *, reverse: bool = False) -> AnyScan | MergedScan:
+        if self.writes and self.may_have_written(low, high):
+            return self.view().scan(low, high, reverse=reverse)
         if self.serializable:
-            self.ranges.append((low, high))
-            if len(self.ranges) > readset.RANGES_MAX:
-                self._remember_stretches()
-        stored: AnyScan | MergedScan = self.store.scan(low, high, self.snapshot, reverse=reverse)
-        writes = self.writes
-        if not writes:
-            return stored
-        if type(writes) is SpilledWrites:
-            stored = writes.over(stored, low, high, reverse=reverse)
-        own = self._own(low, high)
-        return OverlayScan(stored, own, reverse) if own else stored
+            self.note_range(low, high)
+        return self.store.scan(low, high, self.snapshot, reverse=reverse)
 
-    def scan_columns(
-        self, low: bytes, high: bytes, places: Sequence[int], added: Sequence[Any]
-    ) -> ColumnScan | RowScan:
-        """All rows of a table between `low` and `high`, only some of their columns: see `storage.columns.ColumnScan`."""
-        writes = self.writes
-        has_own = writes and (type(writes) is SpilledWrites or self._own(low, high))
-        if has_own or self.serializable or low >= TEMPORARY_KEYS:
-            return RowScan(self.scan(low, high), places, added)
-        return self.store.scan_columns(low, high, self.snapshot, places, added)
+    def may_have_written(self, low: bytes, high: bytes) -> bool:
+        if not self.writes and not self._views:
+            return False
+        return type(self.writes) is SpilledWrites or next(self.written_keys(low, high), None) is not None
+
+    def view(self) -> StatementView:
+        """Open a view of the transaction as it is now. It shows neither later writes nor a later snapshot. HOT."""
+        view = StatementView(self)
+        if self.writes:
+            views = self._views
+            if views:
+                views = self._views = [each for each in views if each() is not None]
+            if self._vanished and not views:
+                self._forget_vanished()
+            views.append(ref(view))
+        return view
+
+    def note_read(self, key: bytes) -> None:
+        """Add a key to the read set of a serializable transaction."""
+        self.reads.append(key)
+        if len(self.reads) > readset.KEYS_MAX:
+            self._remember_stretches()
+
+    def note_range(self, low: bytes, high: bytes) -> None:
+        """Add a range of keys to the read set of a serializable transaction."""
+        self.ranges.append((low, high))
+        if len(self.ranges) > readset.RANGES_MAX:
+            self._remember_stretches()
 
     def _remember_stretches(self) -> None:
         self.ranges[:] = readset.stretches(self.reads, self.ranges)
         self.reads.clear()
 
-    def _own(self, low: bytes, high: bytes) -> list[tuple[bytes, bytes]]:
-        writes = in_memory(self.writes)
-        keys = self._in_order().irange(low, high or None, (True, False))
-        return [(key, writes[key][0]) for key in keys]
+    def written_keys(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[bytes]:
+        """Iterate over the keys written in memory with low <= key < high, and over some that are no longer there.
 
-    def _in_order(self) -> SortedList:
-        """The keys written. They are sorted when a scan asks, not with each write: most transactions that write much scan nothing after."""
+        The keys are sorted when a scan asks, not with each write: most transactions that write much scan nothing
+        afterwards. The iterator is valid until the next call of this method or of `view`.
+        """
         if self._ordered is None:
-            self._ordered = SortedList(in_memory(self.writes))
+            self._ordered = SortedSet([*in_memory(self.writes), *self._vanished])
         elif self._unsorted:
             self._ordered.update(self._unsorted)
         self._unsorted.clear()
-        return self._ordered
+        keys: Iterator[bytes] = self._ordered.irange(low, high or None, (True, False), reverse)
+        return keys
+
+    def _keep(self, keys: Iterable[bytes]) -> None:
+        """Let the open views save what they see of keys that are about to be written."""
+        for each in self._views:
+            if (view := each()) is not None:
+                view.keep(keys)
+
+    def _vanish(self, key: bytes) -> None:
+        """Note that a key has left the buffer or was overwritten on disk. Scans of older views still have to find it."""
+        if self._ordered is not None:
+            self._unsorted.append(key)
+            self._vanished.append(key)
+        elif self._views:
+            self._vanished.append(key)
+
+    def _forget_vanished(self) -> None:
+        """Drop the keys that only views needed. The cost is in proportion to their number."""
+        memory, ordered = in_memory(self.writes), self._ordered
+        if ordered is not None and len(self._vanished) * 4 < len(ordered):
+            ordered.update(self._unsorted)
+            ordered.difference_update([key for key in self._vanished if key not in memory])
+        else:
+            self._ordered = None
+        self._unsorted.clear()
+        self._vanished.clear()
 
     # ── writing ────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -362,6 +381,8 @@ class Transaction:
         if self.bytes > self.bytes_max:
             self._put_large(key, value, kind)
             return
+        if self._views:
+            self._keep((key,))
         before = self.writes.get(key)
         if self._undo is not None:
             self._undo.append((0, key, before))
@@ -375,8 +396,7 @@ class Transaction:
             self.writes[key] = (value, kind)
             return
         del self.writes[key]
-        if self._ordered is not None:
-            self._in_order().remove(key)
+        self._vanish(key)
 
     def put_new(self, entries: dict[bytes, Write], *, is_private: bool = False) -> None:
         """Buffer writes of keys that this transaction has not written yet, many at once (COPY, long INSERTs).
@@ -393,6 +413,7 @@ class Transaction:
         if self.bytes > self.bytes_max and self._is_spilled():
             self._add_spilled(entries)
             return
+        self._keep(entries)
         if self._undo is not None:
             self._undo.extend([(0, key, None) for key in entries])
         if self._ordered is not None:
@@ -438,6 +459,7 @@ class Transaction:
             undo.append((0, key, before))
             if is_spilled and before is not None:
                 self._keep_replaced(before)
+        self._keep((key,))
         composed = kind if before is None else _COMPOSED.get((before[1], kind), kind)
         memory = in_memory(writes)
         was_there = key in memory
@@ -446,11 +468,10 @@ class Transaction:
                 del writes[key]
             else:
                 writes[key] = (value, composed)
-        if self._ordered is not None and (key in memory) != was_there:
-            if was_there:
-                self._in_order().remove(key)
-            else:
-                self._unsorted.append(key)
+        if key not in memory:
+            self._vanish(key)
+        elif self._ordered is not None and not was_there:
+            self._unsorted.append(key)
 
     def _keep_replaced(self, before: Write) -> None:
         """What ROLLBACK TO may need is in memory, and bounded like everything there."""
@@ -475,12 +496,38 @@ class Transaction:
             numbers = range(undo.pop()[2].start, numbers.stop)
         undo.append((_NEW, b"", numbers))
 
-    def keep_room(self) -> None:
-        """Call it when a copy of the node has brought back many writes."""
-        writes = self.writes
-        if self.overflow is not None and isinstance(writes, dict) and len(writes) > _IN_MEMORY_MAX:
-            with disk_errors():
-                self.overflow.take(self)
+    def take_writes(
+        self, changed: dict[bytes, Write], removed: list[bytes], undo: list[tuple[int, bytes, Any]]
+    ) -> None:
+        """Take over what a statement has written in a forked worker.
+
+        Args:
+            changed: new or replaced writes by key.
+            removed: keys that are no longer written.
+            undo: the worker's additions to the undo list.
+        """
+        writes, memory = self.writes, in_memory(self.writes)
+        self._keep(removed)
+        with disk_errors():
+            for key in removed:
+                writes.pop(key, None)
+                self._vanish(key)
+            if writes is memory:
+                self._keep(changed)
+                memory.update(changed)
+                if self._ordered is not None:
+                    self._unsorted.extend(changed)
+                if self.overflow is not None and len(memory) > _IN_MEMORY_MAX:
+                    self.overflow.take(self)
+            else:
+                old = [key for key in changed if key in writes]
+                self._keep(old)
+                writes.update(changed)
+                for key in old:
+                    self._vanish(key)
+        if self._undo is not None:
+            self._undo.extend(undo)
+        self._notified = None
 
     def _forget_writes(self) -> None:
         if isinstance(self.writes, SpilledWrites):
@@ -631,7 +678,7 @@ class Transaction:
         if self._has_marks:
             self._statement_mark = self._marked = len(self._undo or ())
             self._dependencies_before = len(self.dependencies)
-        elif self.writes or self.locks:
+        elif self.writes or self.locks or self._views:
             self._undo = []
             self._statement_mark = self._marked = 0
             self._dependencies_before = len(self.dependencies)
@@ -655,6 +702,7 @@ class Transaction:
             self.locks.clear()
             self._ordered = None
             self._unsorted.clear()
+            self._vanished.clear()
             self._notified = None
             self.dependencies.clear()
         else:
@@ -683,7 +731,10 @@ class Transaction:
         self.snapshot = snapshot
 
     def rollback_to(self, mark: int, at_once: int = _NEWEST) -> bool:
-        """Undo all writes and locks since a mark, or about `at_once` of them, the last ones. Whether that was all."""
+        """Undo all writes and locks since a mark, or about `at_once` of them, the last ones. Whether that was all.
+
+        Open views need not be told: one that outlives the rollback was opened before the mark, and has saved these keys.
+        """
         undo = self._undo
         assert undo is not None
         while len(undo) > mark and at_once > 0:
@@ -702,7 +753,8 @@ class Transaction:
                 target.pop(key, None)
             else:
                 target[key] = before
-        self._ordered = None
+            if not which:
+                self._vanish(key)  # also right for a key that comes back: the buffer decides in the end
         self._notified = None
         return len(undo) == mark
 

@@ -5,7 +5,7 @@
            before.claims()               what was claimed since, in packets
            before.writes()               what was written since, in packets
            before.rest(session)          everything else: it is small
-    node   Claims.take_again, take_writes, Rest.take        the session is as if the statement had run here
+    node   Claims.take_again, Transaction.take_writes, Rest.take        the session is as if the statement had run here
 
 A statement that fails sends nothing of this: its transaction is rolled back, or goes back to a savepoint, and what happened up to
 the fork is known here. One that has met another transaction's claim, and will run again, keeps what it has claimed. Settings and sequences are the node's
@@ -21,7 +21,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from frontend.isolation.claims import Claimed
-from frontend.isolation.transaction import Transaction, Write
+from frontend.isolation.transaction import Write
 from storage.spilled import TAKEN_BACK, SpilledWrites, in_memory
 
 if TYPE_CHECKING:
@@ -104,7 +104,7 @@ class Before:
             self._claimed_count = max(len(transaction.claimed) - 1, 0)
             self._undo_count = len(transaction._undo or ())
             for name in _READ:
-                setattr(transaction, name, [])
+                getattr(transaction, name).clear()
 
     def writes_too_much(self) -> bool:
         """Whether the statement has written more rows since than a transaction keeps in memory, and can still run again. A few large values stay
@@ -167,17 +167,3 @@ def _temporary(session: PortableSession) -> tuple[int, int]:
 
 def _changed(before: dict[bytes, int], now: dict[bytes, int]) -> dict[bytes, int]:
     return {key: value for key, value in now.items() if before.get(key) != value}
-
-
-def take_writes(transaction: Transaction, writes: Writes) -> None:
-    """In the node: the transaction has written this."""
-    changed, removed, undo = writes
-    for key in removed:
-        transaction.writes.pop(key, None)
-    transaction.writes.update(changed)
-    transaction.keep_room()
-    if transaction._undo is not None:
-        transaction._undo.extend(undo)
-    transaction._ordered = None
-    transaction._unsorted.clear()
-    transaction._notified = None

@@ -29,7 +29,6 @@ from typing import TYPE_CHECKING, Any, NoReturn
 from frontend.errors import SqlError
 from frontend.isolation.claims import Claimed, KeyIsBusy
 from frontend.offload import packets
-from frontend.offload.changes import take_writes
 from frontend.offload.inside import Inside, end_with
 from frontend.offload.leaving import Left, at_work, copy_left_to, works_for_all
 from frontend.offload.tasks import TICK, WRITABLE, Signal, TaskRunner, in_line
@@ -352,7 +351,7 @@ class Copy:
                     raise busy
                 elif kind == packets.WRITES:
                     assert transaction is not None
-                    take_writes(transaction, value)
+                    transaction.take_writes(*value)
                     yield TICK
                 else:
                     rest, result = value

@@ -264,6 +264,8 @@ class TransactionBlock:
                 several_ids=self._gateway.several_ids,
             )
             self.snapshot_catalog = self.newest.catalog if self.temporary is None else self.newest_catalog
+            if self.savepoints:
+                transaction.mark()
         return transaction
 
     @property
@@ -383,8 +385,12 @@ class TransactionBlock:
     def _restore_settings(self, mark: int, read_only: bool) -> None:
         self._settings.rollback_to(mark)
         if self.read_only != read_only:
-            assert self.transaction is not None
-            self.read_only = self.transaction.read_only = False
+            self._allow_writes()
+
+    def _allow_writes(self) -> None:
+        self.read_only = False
+        if self.transaction is not None:
+            self.transaction.read_only = False
 
     def restore_session(self) -> None:
         """Put back what the running statement has changed of the session."""
@@ -405,6 +411,8 @@ class TransactionBlock:
             bytes_max=self._gateway.transaction_bytes_max,
             overflow=self._gateway.overflow,
         )
+        if self.savepoints:
+            self.transaction.mark()
 
     def current_draft(self) -> CatalogDraft:
         """The transaction's draft of the catalog, made now if there is none; DDL works on it."""
@@ -509,12 +517,16 @@ class TransactionBlock:
     # ── savepoints ─────────────────────────────────────────────────────────────────────────────────────────────────
 
     def savepoint(self, name: str) -> None:
-        """SAVEPOINT name; names may repeat, the newest counts."""
-        writes = self.current().mark()
+        """SAVEPOINT name; names may repeat, the newest counts. It does not fix the snapshot: the first query does."""
+        transaction = self.transaction
+        writes = claimed = 0
+        if transaction is not None:
+            writes, claimed = transaction.mark(), len(transaction.claimed)
         draft = self.draft.mark() if self.draft is not None else None
         deferred = self.constraints_deferred, len(self.deferred)
-        claimed = len(self.current().claimed)
-        others = self._mark_participants(), None if self.serializable else tuple(self.current().ranges)
+        ranges = tuple(transaction.ranges) if transaction is not None and not self.serializable else ()
+        others = self._mark_participants(), None if self.serializable else ranges
+        self.is_used = True
         self.savepoints.append(
             Savepoint(name, writes, self._settings.mark(), draft, self.read_only, *deferred, claimed, *others)
         )
@@ -524,8 +536,7 @@ class TransactionBlock:
         place = self._find(name)
         savepoint = self.savepoints[place]
         del self.savepoints[place:]
-        if not self.savepoints:
-            assert self.transaction is not None
+        if not self.savepoints and self.transaction is not None:
             self.transaction.keep_no_undo()
         if ends_read_only:
             self._end_read_only(savepoint)
@@ -535,7 +546,8 @@ class TransactionBlock:
         """What takes long of `rollback_to`, a part at a time. 3B001 where there is none."""
         writes = self.savepoints[self._find(name)].writes
         transaction = self.transaction
-        assert transaction is not None
+        if transaction is None:
+            return
         while transaction.wrote_much_since(writes) and not transaction.rollback_to(writes, UNDONE_AT_ONCE):
             yield
 
@@ -544,16 +556,16 @@ class TransactionBlock:
         place = self._find(name)
         savepoint = self.savepoints[place]
         transaction = self.transaction
-        assert transaction is not None
-        transaction.rollback_to(savepoint.writes)
-        self._release_claims(savepoint.claimed_count)
-        if savepoint.ranges is not None:
-            locked = [lock.rows for lock in (transaction.table_locks or {}).values()]
-            transaction.ranges[:] = [*savepoint.ranges, *[rows for rows in locked if rows not in savepoint.ranges]]
+        if transaction is not None:
+            transaction.rollback_to(savepoint.writes)
+            self._release_claims(savepoint.claimed_count)
+            if savepoint.ranges is not None:
+                locked = [lock.rows for lock in (transaction.table_locks or {}).values()]
+                transaction.ranges[:] = [*savepoint.ranges, *[rows for rows in locked if rows not in savepoint.ranges]]
         self.constraints_deferred = savepoint.constraints_deferred
         del self.deferred[savepoint.deferred_count :]
         self._undo_participants(savepoint.participants)
-        if self.draft is not None:
+        if self.draft is not None and transaction is not None:
             if savepoint.draft is None:
                 self.draft = None
                 transaction.catalog_changes.clear()
@@ -589,8 +601,7 @@ class TransactionBlock:
     def _end_read_only(self, savepoint: Savepoint) -> None:
         """The transaction may write again, as before the savepoint behind which it was made READ ONLY."""
         if self.read_only != savepoint.read_only:
-            assert self.transaction is not None
-            self.read_only = self.transaction.read_only = False
+            self._allow_writes()
             self._settings.set("transaction_read_only", "off", local=True, in_transaction=True)
 
     # ── the end ────────────────────────────────────────────────────────────────────────────────────────────────────

@@ -64,6 +64,7 @@ def run(client: Client, node: syntax_commands.Do, command: Command) -> Steps:
     block.look_again()
     give_up = perf_counter() + AGAIN_SECONDS_MAX
     notices_mark, was_alone = notices.mark(), block.is_alone
+    block.current()
     block.savepoint(_SAVEPOINT)
     block.in_do = True
     block.is_alone = False  # the next statement may read what one has written

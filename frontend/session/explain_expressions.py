@@ -171,7 +171,7 @@ class Texts:
             number = self.subplan(expression)
             if isinstance(expression, logical.QuantifiedSubquery):
                 return f"(hashed SubPlan {number})"
-            return f"(SubPlan {number})" if expression.outer else f"${number - 1}"
+            return f"(SubPlan {number})" if walk.free_columns(expression.plan) else f"${number - 1}"
         return self._construct(expression)
 
     def _listed(self, items: Sequence[logical.Expression]) -> str:

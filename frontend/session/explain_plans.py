@@ -158,7 +158,8 @@ class PlanDescriber:
         for item in walk.walk_local(expressions):
             if isinstance(item, walk.SUBQUERIES):
                 number = self._texts.subplan(item)
-                kind = "SubPlan" if item.outer or isinstance(item, logical.QuantifiedSubquery) else "InitPlan"
+                is_repeated = walk.free_columns(item.plan) or isinstance(item, logical.QuantifiedSubquery)
+                kind = "SubPlan" if is_repeated else "InitPlan"
                 name = f"{kind} {number}" + (f" (returns ${number - 1})" if kind == "InitPlan" else "")
                 child = {**self._node(item.plan), "Parent Relationship": kind, "Subplan Name": name}
                 plans = node.setdefault("Plans", [])

@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Any
 
 from frontend.errors import SqlError
 from frontend.offload.tasks import TICK, Signal
-from frontend.sql.executor.operators import frozen_reader
 from frontend.sql.executor.spilling import SpilledRows, count_of, spill_rows
 from frontend.sql.executor.state import size_of
 
@@ -150,7 +149,7 @@ class Portal:
             self.failed = True
             raise
         if batch is None:
-            self.exhausted = True
+            self._end()
         elif isinstance(batch, list):
             if batch:
                 self.rows.extend(batch)
@@ -201,7 +200,12 @@ class Portal:
             close()
         self.iterator = None
         self.rows = []
+        self._end()
+
+    def _end(self) -> None:
         self.exhausted = True
+        if self.state is not None:  # an open view costs each later write of the transaction
+            self.state.cursor_view = self.state.reader = None
 
 
 class Portals:
@@ -248,7 +252,7 @@ class Portals:
         planned.check_rights()
         portal.held_elsewhere = partial(self._held_beside, portal)
         if in_pieces and not planned.writes:
-            state.transaction = state.reader = frozen_reader(state.transaction)
+            state.cursor_view = state.transaction.view()
         portal.iterator = iter(planned.steps(state))
 
     def gather(self, portal: Portal) -> Generator[Signal, None, None]:
@@ -275,7 +279,7 @@ class Portals:
         """The oldest that one still reads at, which is part way through its rows; None where there is none."""
         return min(
             (
-                portal.state.transaction.snapshot
+                (portal.state.cursor_view or portal.state.transaction).snapshot
                 for portal in self.by_name.values()
                 if portal.state is not None and portal.iterator is not None and not portal.exhausted
             ),

@@ -20,7 +20,6 @@ from hypothesis import strategies as st
 from rocksdict import Options, Rdict
 
 from frontend.errors import SqlError
-from frontend.isolation.overlay import OverlayScan
 from frontend.isolation.transaction import (
     DELETE,
     EXCLUSIVE,
@@ -32,6 +31,7 @@ from frontend.isolation.transaction import (
     UPDATE,
     Transaction,
 )
+from frontend.isolation.visibility import StatementView
 from frontend.session.release import Release
 from storage.mvcc import VersionedStore
 from storage.spilled import MergedScan, Overflow, SpilledWrites, in_memory
@@ -63,7 +63,7 @@ def begin(store: VersionedStore, **options: bool) -> Transaction:
     return Transaction(store, SNAPSHOT, count(1).__next__, **options)
 
 
-def drain(scan: AnyScan | MergedScan | OverlayScan, chunk: int = 256) -> Iterator[tuple[bytes, bytes]]:
+def drain(scan: AnyScan | MergedScan, chunk: int = 256) -> Iterator[tuple[bytes, bytes]]:
     while not scan.done:
         yield from scan.fetch(chunk)
 
@@ -73,7 +73,8 @@ class Model:
 
     def __init__(self) -> None:
         self.rows = dict(STORED)
-        self.marks: list[tuple[str, dict[bytes, bytes], int]] = []
+        self.views: list[tuple[StatementView, dict[bytes, bytes], set[bytes]]] = []  # with rows, and keys written since
+        self.marks: list[tuple[str, dict[bytes, bytes], int, list[object]]] = []
 
     def find(self, name: str) -> int | None:
         return next((place for place in range(len(self.marks) - 1, -1, -1) if self.marks[place][0] == name), None)
@@ -85,6 +86,7 @@ STEPS = st.lists(
         st.tuples(st.just("delete"), KEYS),
         st.tuples(st.just("add"), st.integers(0, 39)),
         st.tuples(st.sampled_from(["savepoint", "release", "rollback"]), st.sampled_from("abc")),
+        st.tuples(st.sampled_from(["open view", "close view"])),
         st.tuples(st.just("scan"), KEYS, KEYS, st.booleans(), st.integers(1, 7)),
     ),
     max_size=40,
@@ -161,7 +163,12 @@ def large(store: VersionedStore, directory: Path, memory_bytes_max: int) -> Tran
 
 def run(transaction: Transaction, model: Model, steps: list[tuple[object, ...]]) -> None:
     for step in steps:
+        before = dict(model.rows)
         match step:
+            case ("open view",):
+                model.views.append((transaction.view(), before, set()))
+            case ("close view",):
+                del model.views[:1]
             case ("put", bytes(key), int(number)):
                 exists = key in model.rows
                 model.rows[key] = b"new%d" % number
@@ -176,14 +183,15 @@ def run(transaction: Transaction, model: Model, steps: list[tuple[object, ...]])
                     del model.rows[key]
                     transaction.put(key, b"", DELETE)
             case ("savepoint", str(name)):
-                model.marks.append((name, dict(model.rows), transaction.mark()))
+                model.marks.append((name, dict(model.rows), transaction.mark(), [*model.views]))
             case ("release" | "rollback" as what, str(name)):
                 place = model.find(name)
                 if place is None:
                     continue
                 if what == "rollback":
-                    _, rows, mark = model.marks[place]
+                    _, rows, mark, views = model.marks[place]
                     model.rows = dict(rows)
+                    model.views = [each for each in model.views if any(each is old for old in views)]  # as cursors
                     steps = 1
                     while not transaction.rollback_to(mark, 1 + len(rows) % 3):  # as ROLLBACK TO does after much work
                         steps += 1
@@ -194,8 +202,19 @@ def run(transaction: Transaction, model: Model, steps: list[tuple[object, ...]])
             case ("scan", bytes(low), bytes(high), bool(reverse), int(chunk)):
                 expected = sorted(((k, v) for k, v in model.rows.items() if low <= k < high), reverse=reverse)
                 assert list(drain(transaction.scan(low, high, reverse=reverse), chunk)) == expected
-    for key in {b"k%02d" % number for number in range(40)}:
-        assert transaction.get(key) == model.rows.get(key)
+                for view, rows, _ in model.views:
+                    expected = sorted(((k, v) for k, v in rows.items() if low <= k < high), reverse=reverse)
+                    assert list(drain(view.scan(low, high, reverse=reverse), chunk)) == expected
+        for _, _, written in model.views:
+            written.update(key for key, _ in before.items() ^ model.rows.items())
+            written.update(step[1:2] if step[0] == "put" else ())
+    keys = [b"k%02d" % number for number in range(40)]
+    assert [transaction.get(key) for key in keys] == [model.rows.get(key) for key in keys]
+    for view, rows, written in model.views:
+        assert [view.get(key) for key in keys] == [rows.get(key) for key in keys]
+        assert list(drain(view.scan(b"k", b"l"), 3)) == sorted(rows.items())
+        assert all(view.is_changed(key) for key in rows if rows[key] != model.rows.get(key))
+        assert not any(view.is_changed(key) for key in keys if key not in written)
 
 
 def check_difference(transaction: Transaction, model: Model) -> None:

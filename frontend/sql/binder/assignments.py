@@ -89,14 +89,12 @@ def _split_multiple(
         from frontend.sql.binder.queries import bind_inner_query
 
         check_subquery(query, value.position)
-        plan, outer = bind_inner_query(query, value.query)
+        plan = bind_inner_query(query, value.query)
         if len(plan.columns) != wanted:
             raise mismatch
         if wanted == 1:
             column = plan.columns[0]
-            single = logical.ScalarSubquery(
-                type=column.type, typmod=column.typmod, plan=plan, outer=outer, position=value.position
-            )
+            single = logical.ScalarSubquery(type=column.type, typmod=column.typmod, plan=plan, position=value.position)
             return [(node.columns[0], single)]
         record = logical.RowConstructor(
             type=oids.RECORD,
@@ -105,7 +103,7 @@ def _split_multiple(
         )
         whole = logical.Project(columns=(query.column("row", oids.RECORD),), input=plan, expressions=(record,))
         place = query.column("row", oids.RECORD, shape=plan.columns)
-        subquery = logical.ScalarSubquery(type=oids.RECORD, plan=whole, outer=outer, position=value.position)
+        subquery = logical.ScalarSubquery(type=oids.RECORD, plan=whole, position=value.position)
         result.records.append((place, subquery))
         return [
             (

@@ -134,6 +134,7 @@ def bind_any_call(
             signature=signature(proc.oid),
             arguments=tuple(converted),
             strict=proc.is_strict,
+            volatile=proc.volatility,  # type: ignore[arg-type]
             columns=output_columns(binding.types, proc, declared),
             position=position,
         )

@@ -18,6 +18,8 @@ from frontend.sql.binder.scopes import NamespaceItem, PlanSource, ScopeColumn, S
 from frontend.sql.binder.statement import CommonTableEntry, Query, reference
 from frontend.sql.parser import syntax
 from frontend.sql.plan import logical
+from frontend.sql.plan.walk import free_columns
+from frontend.types import oids
 
 if TYPE_CHECKING:
     from frontend.sql.binder.queries import Body
@@ -323,7 +325,14 @@ def bind_reference(
     for column in entry.columns:
         mine = query.column(column.name, column.type, column.typmod, shapes.get(column.id))
         columns.append(replace(mine, table=column.table, attribute=column.attribute))
-    plan = logical.CteScan(columns=tuple(columns), cte=entry.id, positions=tuple(range(len(columns))), alias=alias)
+    changes = entry.definition is None or free_columns(entry.definition)  # the work table has no definition yet
+    plan = logical.CteScan(
+        columns=tuple(columns),
+        cte=entry.id,
+        positions=tuple(range(len(columns))),
+        alias=alias,
+        version=logical.ColumnRef(type=oids.INT8, id=entry.id) if changes else None,
+    )
     source = PlanSource(query, alias, plan)
     scope = [ScopeColumn(column.name, column.type, column.typmod, expression=reference(column)) for column in columns]
     return source, [NamespaceItem(alias, rename(scope, item.alias, position), source)]

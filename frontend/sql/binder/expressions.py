@@ -608,16 +608,16 @@ def bind_subquery(query: Query, node: syntax.SubqueryExpression) -> logical.Expr
     from frontend.sql.binder.queries import bind_inner_query
 
     check_subquery(query, node.position)
-    plan, outer = bind_inner_query(query, node.query)
+    plan = bind_inner_query(query, node.query)
     position = node.position
     if node.kind == "exists":
-        return logical.Exists(type=oids.BOOL, plan=plan, outer=outer, position=position)
+        return logical.Exists(type=oids.BOOL, plan=plan, position=position)
     if len(plan.columns) != 1:
         raise SqlError("42601", "subquery must return only one column", position=position or None)
     column = plan.columns[0]
     if node.kind == "scalar":
         query.binding.subquery_labels[id(node)] = column.name
-        return logical.ScalarSubquery(type=column.type, typmod=column.typmod, plan=plan, outer=outer, position=position)
+        return logical.ScalarSubquery(type=column.type, typmod=column.typmod, plan=plan, position=position)
     types = query.binding.types
     if column.type in _VECTORS:
         raise unsupported(f"an array of {types.name(column.type)}", position=position or None)
@@ -628,4 +628,4 @@ def bind_subquery(query: Query, node: syntax.SubqueryExpression) -> logical.Expr
             f"could not find array type for data type {types.name(column.type)}",
             position=position or None,
         )
-    return logical.ArraySubquery(type=array, typmod=column.typmod, plan=plan, outer=outer, position=position)
+    return logical.ArraySubquery(type=array, typmod=column.typmod, plan=plan, position=position)

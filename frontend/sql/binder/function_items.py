@@ -208,6 +208,7 @@ def _as_rows(bound: logical.Expression, columns: Sequence[logical.Column]) -> lo
             signature=bound.signature,
             arguments=bound.arguments,
             strict=bound.strict,
+            volatile=bound.volatile,
             columns=tuple(columns),
             position=bound.position,
         )

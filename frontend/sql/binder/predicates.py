@@ -244,7 +244,7 @@ def _quantified_query(
     check_subquery(query, position)
     binding = query.binding
     operands = bind_elements(query, left.elements) if isinstance(left, syntax.Row) else [bind(query, left)]
-    plan, outer = bind_inner_query(query, inner)
+    plan = bind_inner_query(query, inner)
     if len(plan.columns) != len(operands):
         fewer = "few" if len(plan.columns) < len(operands) else "many"
         raise SqlError("42601", f"subquery has too {fewer} columns", position=position or None)
@@ -276,7 +276,6 @@ def _quantified_query(
         type=oids.BOOL,
         operands=tuple(converted),
         plan=plan,
-        outer=outer,
         comparison=comparison,
         all=every,
         position=leftmost(position, operands),
@@ -307,7 +306,7 @@ def _compare_row_with_query(
 
     check_subquery(query, subquery.position)
     left = bind_elements(query, row.elements)
-    plan, outer = bind_inner_query(query, subquery.query)
+    plan = bind_inner_query(query, subquery.query)
     if len(plan.columns) != len(left):
         fewer = "few" if len(plan.columns) < len(left) else "many"
         raise SqlError("42601", f"subquery has too {fewer} columns", position=node.position or None)
@@ -328,7 +327,7 @@ def _compare_row_with_query(
     compared = compare_rows(query, node.name, left, fields, node.position, node.schema)
     return logical.CaseExpression(
         type=oids.BOOL,
-        operand=logical.ScalarSubquery(type=oids.RECORD, plan=whole, outer=outer, position=subquery.position),
+        operand=logical.ScalarSubquery(type=oids.RECORD, plan=whole, position=subquery.position),
         branches=((logical.Constant(type=oids.BOOL, value=True), compared),),
         otherwise=logical.Constant(type=oids.BOOL, value=None),
         position=node.position,

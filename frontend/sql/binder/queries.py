@@ -63,10 +63,9 @@ def bind_query(
     return body
 
 
-def bind_inner_query(query: Query, node: syntax.Select) -> tuple[logical.Plan, frozenset[int]]:
-    """(plan, the outer columns that it uses) of a subquery in an expression."""
-    plan = bind_query(query.binding, node, query).finish()
-    return plan, free_columns(plan)
+def bind_inner_query(query: Query, node: syntax.Select) -> logical.Plan:
+    """Bind a subquery in an expression."""
+    return bind_query(query.binding, node, query).finish()
 
 
 class Body:

@@ -253,7 +253,7 @@ def _single(
         pipe.expressions.known.clear()
 
     source = node.input
-    while isinstance(source, logical.Project):
+    while isinstance(source, logical.Project) and not walk.is_volatile(source.expressions):
         source = source.input
     if (
         calls

@@ -209,8 +209,7 @@ class Expressions:
         arguments = [self.value(argument, scope) for argument in expression.arguments]
         build, uses = self._builder(expression)
         if expression.strict:
-            never_null = expression.operator in _NEVER_NULL_OPERATORS
-            return self._hoisted(expression, self.strict(arguments, build, uses, never_null))
+            return self._hoisted(expression, self.strict(arguments, build, uses, _is_never_null(expression)))
         codes = [argument.code for argument in arguments]
         return self._hoisted(expression, Binding(build(codes), True))
 
@@ -323,7 +322,7 @@ class Expressions:
         if tests is None:
             return "False"
         body = build(codes)
-        if form != "{}" and expression.operator not in _NEVER_NULL_OPERATORS:
+        if form != "{}" and not _is_never_null(expression):
             body = f"({body}) is False"
         else:
             body = form.format(body)
@@ -360,17 +359,18 @@ class Expressions:
         implementation = expression.path.implementation
         if implementation.inline == "{0}":
             return operand
+        never_null = not implementation.may_return_null
         if implementation.inline is not None and not implementation.context and not implementation.typed:
             inline, names, function = implementation.inline, implementation.names, self.function
             uses = [len(_PLACEHOLDER.findall(inline))]
             return self.strict(
-                [operand], lambda codes: "(" + instantiate(function, inline, names, codes) + ")", uses, True
+                [operand], lambda codes: "(" + instantiate(function, inline, names, codes) + ")", uses, never_null
             )
         lead = self.function.need("context") + ", " if implementation.context else ""
         name = self._callable(implementation, (expression.operand.type,), expression.type)
         if expression.path.method == "domain":
             return Binding(f"{name}({lead}{operand.code})", operand.nullable)
-        return self.strict([operand], lambda codes: f"{name}({lead}{codes[0]})", [1], True)
+        return self.strict([operand], lambda codes: f"{name}({lead}{codes[0]})", [1], never_null)
 
     def _apply_typmod(self, expression: logical.ApplyTypmod, scope: Scope) -> Binding:
         operand = self.value(expression.operand, scope)
@@ -592,12 +592,16 @@ class Expressions:
             text = f"({hit} if {key} in {members}[0] else {miss if certain else f'None if {members}[1] else {miss}'})"
         else:
             self._lazy += 1
-            items = [self.value(item, scope) for item in expression.items]
+            items = [self._kept(self.value(item, scope)) for item in expression.items]  # each is evaluated once
             self._lazy -= 1
             tests = " or ".join(
-                [self._compare(expression.comparison, scope, inner, item, how="test") for item in items]
+                [
+                    (f"{code} is not None and " if code != item.code else "")
+                    + self._compare(expression.comparison, scope, inner, item, how="test")
+                    for code, item in items
+                ]
             )
-            nulls = " or ".join([f"{item.code} is None" for item in items if item.nullable])
+            nulls = " or ".join([f"{item.code} is None" for _, item in items if item.nullable])
             text = f"({hit} if {tests} else {f'None if {nulls} else ' if nulls else ''}{miss})"
         if operand.nullable or operand_code != operand.code:
             text = f"(None if {is_none(operand_code)} else {text})"
@@ -738,6 +742,11 @@ _VALUES: dict[type, Any] = {
     logical.ArraySubquery: Expressions._subquery,
     logical.QuantifiedSubquery: Expressions._subquery,
 }
+
+
+def _is_never_null(call: logical.Call) -> bool:
+    """Tell whether a strict call gives NULL only for a NULL argument."""
+    return call.operator in _NEVER_NULL_OPERATORS and not registry.SCALARS[call.signature].may_return_null
 
 
 def _waits(call: logical.Call) -> bool:

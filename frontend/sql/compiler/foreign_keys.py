@@ -71,13 +71,20 @@ Work = tuple[Links, bytes, Row | None, Row | None]
 
 
 class Deferred:
-    """A check that waits for COMMIT."""
+    """A check that waits for the end of the statement or for COMMIT. `restricts`: it is that of a RESTRICT action."""
 
-    __slots__ = ("constraint", "key", "parent_side", "table", "values")
+    __slots__ = ("constraint", "key", "parent_side", "restricts", "table", "values")
 
     def __init__(
-        self, table: Table, constraint: Constraint, key: bytes, values: tuple[Any, ...], parent_side: bool
+        self,
+        table: Table,
+        constraint: Constraint,
+        key: bytes,
+        values: tuple[Any, ...],
+        parent_side: bool,
+        restricts: bool = False,
     ) -> None:
+        self.restricts = restricts
         self.table = table
         self.constraint = constraint
         self.key = key
@@ -132,7 +139,7 @@ def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
                     continue
                 action = constraint.on_delete if new is None else constraint.on_update
                 if action in "ar":
-                    checks.append(Deferred(links.table, constraint, key, values, True))
+                    checks.append(Deferred(links.table, constraint, key, values, True, action == "r"))
                 else:
                     yield from _act(state, queue, acted_on, table, constraint, action, values, new)
                     if action == "d":
@@ -143,8 +150,7 @@ def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
     is_as_written = len(queue) == 1 and queue[0][2] is None  # one row was inserted, and nothing else has been done
     parents = Parents() if len(checks) > 1 else None
     for count, check in enumerate(checks):
-        restricts = check.parent_side and "r" in (check.constraint.on_delete, check.constraint.on_update)
-        if is_deferred(check.constraint, state.constraints_deferred) and not restricts:
+        if is_deferred(check.constraint, state.constraints_deferred) and not check.restricts:
             state.deferred.append(check)
         elif not check.parent_side and check.constraint.kind != "u":
             if parents is None:
@@ -435,8 +441,7 @@ def _unique_index(catalog: Catalog, parent: Table, constraint: Constraint) -> In
 def _check_parent_side(transaction: Transaction, context: Context, check: Deferred) -> Yields:
     constraint, values, parent = check.constraint, check.values, check.table
     catalog = context.catalog
-    restricts = "r" in (constraint.on_delete, constraint.on_update)
-    if not restricts and parent_finder(catalog, parent, constraint).find(transaction, values) is not None:
+    if not check.restricts and parent_finder(catalog, parent, constraint).find(transaction, values) is not None:
         return  # another row has the key now
     child = _owner(catalog, parent, constraint)
     if child is None:

@@ -1,8 +1,8 @@
 """INSERT, UPDATE, DELETE, MERGE: a pipeline whose consumer writes.
 
-Rows are written as they are found where that cannot change what is found: a scan does not see writes that are made while it
-runs. Where the statement reads its target in another way too (a join, a subquery, an action of a foreign key), all rows are
-gathered first. Foreign keys are looked at when the statement ends: their work is queued and `finish_statement` does it.
+Rows are written as they are found: scans read a `StatementView`, so writing cannot change what they find. The view also tells
+whether the statement has written a row already, through another match of a join or in another WITH query; as in PostgreSQL,
+only the first change takes effect. Foreign keys are checked when the statement ends: their work is queued for `finish_statement`.
 
 HOT PATH: `UPDATE t SET a = a + $1 WHERE id = $2` is one plain function: get, decode, copy, encode, put.
 """
@@ -15,13 +15,13 @@ from functools import partial
 from itertools import islice
 from typing import Any
 
+from frontend.isolation import claims
 from frontend.sql.compiler import foreign_keys, new_references
 from frontend.sql.compiler.pipeline import Consume, Needed, Pipeline, produced, references
 from frontend.sql.compiler.source import Binding, Scope
 from frontend.sql.compiler.writers import row_writer
 from frontend.sql.executor import modifying, spilling
-from frontend.sql.plan import logical, walk
-from frontend.sql.plan.physical import HashJoin, NestedLoop
+from frontend.sql.plan import logical
 
 BATCH_ROWS = 256
 
@@ -42,19 +42,6 @@ def _queue(pipe: Pipeline) -> str:
     if pipe.plans.queue < 0:
         pipe.plans.queue = pipe.module.slot("[]")
     return f"{pipe.function.need('frame')}[{pipe.plans.queue}]"
-
-
-def _reads_itself(node: logical.Insert | logical.Update | logical.Delete) -> bool:
-    """Whether writing while reading could change what is read."""
-    target = node.target.table.oid
-    scans = joins = 0
-    for item in walk.walk(node):
-        if isinstance(item, logical.Scan) and item.table.oid == target:
-            scans += 1
-        elif isinstance(item, logical.Join | HashJoin | NestedLoop):
-            joins += 1
-    limit = 0 if isinstance(node, logical.Insert) else 1
-    return scans > limit or (scans > 0 and joins > 0)
 
 
 def _count(pipe: Pipeline, node: Any) -> bool:
@@ -121,12 +108,11 @@ def produce_insert(pipe: Pipeline, node: logical.Insert, scope: Scope, needed: N
     used = references(node.values)
     row = module.fresh("row")
     # PostgreSQL has computed all of VALUES before it writes the first row, so that an error there comes before a constraint's.
-    gathers = _reads_itself(node) or (isinstance(node.source, logical.Values) and node.source.repeated)
+    gathers = isinstance(node.source, logical.Values) and node.source.repeated
     rows = module.fresh("rows")
     conflict = node.on_conflict
     conflict_links = ""
     if conflict is not None:
-        function.line("touched = set()")
         for parameter, constant in conflict.promised:
             with function.block(f"if {pipe.code(parameter, scope)} != {pipe.code(constant, scope)}:"):
                 function.line(f"raise {module.bind(modifying.no_arbiter, 'no_arbiter')}()")
@@ -236,14 +222,18 @@ def _insert_or_else(
     function.line(f"{written} = None")
     with function.block("if key is None:"):
         function.line(f"key = {module.bind(writer.store, 'store')}(transaction, {row}, context)")
-        function.line("touched.add(key)")
         function.line(f"{written} = {row}")
         if listens:
             function.line(f"{_queue(pipe)}.append(({links}, key, None, {row}))")
     if conflict.assignments is not None:
         with function.block("else:"):
             old, new = module.fresh("old"), module.fresh("new")
-            function.line(f"if key in touched: raise {module.bind(modifying.second_time, 'second_time')}()")
+            second_time = module.bind(modifying.second_time, "second_time")
+            function.line(f"if {pipe.reader()}.is_changed(key): raise {second_time}()")
+            changed = frozenset([number for number, _ in conflict.assignments])
+            if conflict.where is not None:  # the row is locked even if the condition is false
+                strength = claims.UPDATE if changed & writer.referable else claims.NO_KEY_UPDATE
+                function.line(f"transaction.lock_row(key, {strength}, 'block', {node.target.table.name!r})")
             function.line(f"{old} = {module.bind(writer.decode, 'decode')}(transaction.get(key))")
             inner = dict(scope)
             for place, identity in enumerate(conflict.existing_ids):
@@ -262,10 +252,8 @@ def _insert_or_else(
                 for number, expression in conflict.assignments:
                     function.line(f"{new}[{number - 1}] = {pipe.code(expression, inner)}")
                 _check_policies(pipe, node.target, conflict.updated_policies, scope, new, node.target.row_ids)
-                changed = frozenset([number for number, _ in conflict.assignments])
                 update = module.bind(writer.updater(changed), "update")
                 function.line(f"new_key = {update}(transaction, key, {old}, {new}, context)")
-                function.line("touched.add(new_key)")
                 function.line(f"{written} = {new}")
                 if conflict_links:
                     function.line(f"{_queue(pipe)}.append(({conflict_links}, new_key, {old}, {new}))")
@@ -297,13 +285,11 @@ def produce_update(pipe: Pipeline, node: logical.Update, scope: Scope, needed: N
     key, old, new = module.fresh("key"), module.fresh("old"), module.fresh("new")
     function.line("processed = 0")
 
-    def compute(inner: Scope) -> None:
+    def store(inner: Scope) -> None:
         function.line(f"{new} = {old}.copy()")
         for number, expression in node.assignments:
             function.line(f"{new}[{number - 1}] = {pipe.code(expression, inner)}")
         _check_policies(pipe, node.target, node.target.policies, scope, new, node.target.row_ids)
-
-    def store(inner: Scope) -> None:
         stored = f"{update}({transaction}, {key}, {old}, {new}, {context})"
         if links:
             function.line(f"{_queue(pipe)}.append(({links}, {stored}, {old}, {new}))")
@@ -313,8 +299,7 @@ def produce_update(pipe: Pipeline, node: logical.Update, scope: Scope, needed: N
         if node.columns:
             _returned(pipe, node, inner, new, consume)
 
-    used = {node.key_id, node.row_id} | references(tuple([expression for _, expression in node.assignments]))
-    _modify(pipe, node, scope, used, (key, old, new), compute, store)
+    _modify(pipe, node, scope, references((node.assignments, node.returning)), (key, old), store)
 
 
 def produce_delete(pipe: Pipeline, node: logical.Delete, scope: Scope, needed: Needed, consume: Consume) -> None:
@@ -335,78 +320,29 @@ def produce_delete(pipe: Pipeline, node: logical.Delete, scope: Scope, needed: N
         if node.columns:
             _returned(pipe, node, inner, old, consume)
 
-    _modify(pipe, node, scope, {node.key_id, node.row_id}, (key, old), lambda inner: None, store)
+    _modify(pipe, node, scope, references(node.returning), (key, old), store)
 
 
 def _modify(
     pipe: Pipeline,
     node: logical.Update | logical.Delete,
     scope: Scope,
-    used: set[int] | frozenset[int],
-    names: tuple[str, ...],
-    compute: Any,
-    store: Any,
+    used: Needed,
+    names: tuple[str, str],
+    store: Consume,
 ) -> None:
-    """The shared frame of UPDATE and DELETE: stream or gather, each row once."""
-    function, module = pipe.function, pipe.module
-    key, old = names[0], names[1]
-    several = any(isinstance(item, HashJoin | NestedLoop | logical.Join) for item in walk.walk(node.source))
-    gathers = several or _reads_itself(node) or _may_cascade(node)
-    mine = produced(node.source)
-    row_ids = frozenset([identity for identity in node.target.row_ids if identity])
-    returned = (references(node.returning) - row_ids) & mine
-    if several:
-        function.line("touched = set()")
+    """Let `store` write each row of the source that the statement has not written yet. `names`: locals for key and row."""
+    function = pipe.function
+    key, old = names
 
-    def take(inner: Scope) -> None:
+    def each(inner: Scope) -> None:
         function.line(f"{key} = {inner[node.key_id].code}")
-        function.line(f"{old} = {inner[node.row_id].code}")
+        present = f"{key} is not None and " if inner[node.key_id].nullable else ""
+        with function.block(f"if {present}not {pipe.reader()}.is_changed({key}):"):
+            function.line(f"{old} = {inner[node.row_id].code}")
+            store(inner)
 
-    def once(inner: Scope, body: Any) -> None:
-        if inner[node.key_id].nullable:
-            with function.block(f"if {inner[node.key_id].code} is not None:"):
-                _once(inner, body)
-        else:
-            _once(inner, body)
-
-    def _once(inner: Scope, body: Any) -> None:
-        take(inner)
-        if not several:
-            body(inner)
-            return
-        with function.block(f"if {key} not in touched:"):
-            function.line(f"touched.add({key})")
-            body(inner)
-
-    if not gathers:
-
-        def each(inner: Scope) -> None:
-            def write(found: Scope) -> None:
-                compute(found)
-                store(found)
-
-            once(inner, write)
-
-        pipe.produce(node.source, scope, frozenset(used) | returned, each)
-    else:
-        rows, item = module.fresh("rows"), module.fresh("r")
-        places: dict[int, tuple[int, bool]] = {}
-
-        def gather(inner: Scope) -> None:
-            compute(inner)
-            parts = list(names)
-            for identity in sorted(returned):
-                places[identity] = (len(parts), inner[identity].nullable)
-                parts.append(inner[identity].code)
-            function.line(f"{rows}.append(({', '.join(parts)},))")
-
-        function.line(f"{rows} = []")
-        with function.grows(rows, f"{rows}[-1]", pipe.spilled(spilling.spill_rows, rows)):
-            pipe.produce(node.source, scope, frozenset(used) | returned, lambda inner: once(inner, gather))
-        with function.loop(item, rows):
-            for place, name in enumerate(names):
-                function.line(f"{name} = {item}[{place}]")
-            store({**scope, **pipe.unpack(item, places)})
+    pipe.produce(node.source, scope, {node.key_id, node.row_id, *used}, each)
     if _count(pipe, node):
         function.line("state.processed = processed")
 
@@ -415,33 +351,23 @@ def _modify(
 
 
 def produce_merge(pipe: Pipeline, node: logical.Merge, scope: Scope, needed: Needed, consume: Consume) -> None:
-    """All rows of the source are gathered; then each is done with what the first WHEN says that holds for it."""
+    """Apply to each row of the source the first WHEN clause whose condition holds."""
     function = pipe.function
     function.need("transaction")
     function.need("context")
-    rows, item = pipe.module.fresh("rows"), pipe.module.fresh("r")
     row_ids = frozenset([identity for identity in node.target.row_ids if identity])
-    used = sorted((references(node.actions) - row_ids) & produced(node.source))
-    places: dict[int, tuple[int, bool]] = {}
+    used = (references(node.actions) - row_ids) & produced(node.source)
 
-    def gather(inner: Scope) -> None:
-        parts = [inner[node.key_id].code, inner[node.row_id].code]
-        for identity in used:
-            places[identity] = (len(parts), inner[identity].nullable)
-            parts.append(inner[identity].code)
-        function.line(f"{rows}.append(({', '.join(parts)},))")
-
-    function.line("processed = 0; touched = set()")
-    function.line(f"{rows} = []")
-    with function.grows(rows, f"{rows}[-1]", pipe.spilled(spilling.spill_rows, rows)):
-        pipe.produce(node.source, scope, frozenset({node.key_id, node.row_id, *used}), gather)
-    with function.loop(item, rows):
-        actions = _MergeActions(pipe, node, {**scope, **pipe.unpack(item, places)})
-        function.line(f"{actions.key} = {item}[0]; {actions.old} = {item}[1]")
+    def each(inner: Scope) -> None:
+        actions = _MergeActions(pipe, node, inner)
+        function.line(f"{actions.key} = {inner[node.key_id].code}; {actions.old} = {inner[node.row_id].code}")
         with function.block(f"if {actions.key} is None:"):
             actions.write([action for action in node.actions if not action.matched])
         with function.block("else:"):
             actions.write([action for action in node.actions if action.matched])
+
+    function.line("processed = 0")
+    pipe.produce(node.source, scope, {node.key_id, node.row_id, *used}, each)
     if _count(pipe, node):
         function.line("state.processed = processed")
 
@@ -502,8 +428,7 @@ class _MergeActions:
         function, module, pipe = self.function, self.pipe.module, self.pipe
         key, old, new, ids = self.key, self.old, self.new, self.target.row_ids
         again = module.bind(modifying.merged_twice, "merged_twice")
-        function.line(f"if {key} in touched: raise {again}()")
-        function.line(f"touched.add({key})")
+        function.line(f"if {pipe.reader()}.is_changed({key}): raise {again}()")
         _check_policies(pipe, self.target, action.existing_policies, self.scope, old, ids, "target row")
         if action.kind == "delete":
             changed = None
@@ -527,10 +452,6 @@ class _MergeActions:
         links = _links(pipe, self.target, self.writer, changed)
         if links:
             function.line(f"{_queue(pipe)}.append(({links}, {queued}))")
-
-
-def _may_cascade(node: logical.Update | logical.Delete) -> bool:
-    return any(table.oid == node.target.table.oid for table, _ in node.target.referencing)
 
 
 PRODUCERS: dict[type, Any] = {

@@ -22,7 +22,6 @@ from frontend.sql.compiler.expressions import Expressions
 from frontend.sql.compiler.source import Binding, Function, FunctionKind, Module, Scope
 from frontend.sql.executor import operators, spilling
 from frontend.sql.plan import logical, walk
-from frontend.sql.plan.physical import AccessPath, VirtualPath
 
 if TYPE_CHECKING:
     from frontend.sql.compiler.plan import PlanCompiler
@@ -38,17 +37,7 @@ def references(node: object) -> frozenset[int]:
 
 def reference_types(node: object) -> dict[int, int]:
     """The same with the OIDs of their types."""
-    found: dict[int, int] = {}
-    stack = [node]
-    while stack:
-        for item in walk.walk(stack.pop()):
-            if isinstance(item, logical.ColumnRef):
-                found[item.id] = item.type
-            elif isinstance(item, logical.Scan | logical.VirtualScan) and isinstance(
-                item.path, AccessPath | VirtualPath
-            ):
-                stack.extend(item.path.expressions)
-    return found
+    return {item.id: item.type for item in walk.walk(node) if isinstance(item, logical.ColumnRef)}
 
 
 def produced(node: logical.Plan) -> frozenset[int]:
@@ -77,6 +66,11 @@ class Pipeline:
     def produce(self, node: logical.Plan, scope: Scope, needed: Iterable[int], consume: Consume) -> None:
         """Write the code that runs `node` and lets `consume` write what happens with each of its rows."""
         self.plans.produce(self, node, scope, frozenset(needed), consume)
+
+    def reader(self) -> str:
+        """Return the local that holds `ExecutionState.reader`."""
+        self.plans.reads = True
+        return self.function.need("reader")
 
     def value(self, expression: logical.Expression, scope: Scope) -> Binding:
         return self.expressions.value(expression, scope)

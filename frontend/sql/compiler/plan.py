@@ -9,7 +9,7 @@ its `ExecutionState`. Generating and compiling a point select takes about 0.3 ms
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, cast
@@ -122,7 +122,7 @@ def is_bounded(node: object, *, but_for_scans: bool = False) -> bool:
         ):
             return False
         elif isinstance(item, logical.CteDefinition):
-            if item.recursive_step is not None:
+            if item.recursive_step is not None or (not item.modifies and walk.has_effects(item)):
                 return False
         elif isinstance(item, logical.Call):
             implementation = registry.SCALARS.get(item.signature)
@@ -164,35 +164,7 @@ def _end_batch_after_large(function: Function, columns: tuple[logical.Column, ..
             function.line("made = None; yield out; out = []; push = out.append")
 
 
-_SUBQUERIES = (logical.ScalarSubquery, logical.Exists, logical.ArraySubquery, logical.QuantifiedSubquery)
-
-
-def _reads_after_writing(node: Any) -> bool:
-    """Whether a query is read when rows have been written already, which it must not see: WITH, RETURNING, ON CONFLICT."""
-    if isinstance(node, logical.CteDefinition):
-        return node.modifies
-    if not isinstance(node, logical.Insert | logical.Update | logical.Delete | logical.Merge):
-        return False
-    late: list[Any] = [node.actions if isinstance(node, logical.Merge) else node.returning]
-    if isinstance(node, logical.Insert):
-        late.append(node.on_conflict)
-    return any(isinstance(item, _SUBQUERIES) for part in late if part for item in walk.walk(part))
-
-
 # ── the compiler ────────────────────────────────────────────────────────────────────────────────────────────────────
-
-
-@dataclass(frozen=True, slots=True)
-class CommonTable:
-    """A WITH query that has been compiled.
-
-    `fetch` is the source that gives the list of its rows (materialised on first use); `stream` the source of a rows
-    function, for a recursive query that is read once. `places` says where in a row each of its columns is; None: in order.
-    """
-
-    fetch: str
-    stream: str
-    places: Sequence[int] | None = None
 
 
 Producer = Callable[[Pipeline, Any, Scope, Needed, Consume], None]
@@ -215,25 +187,6 @@ _PASS_GOAL_ON = (
 """Nodes that tell what they read how many rows are wanted (`Pipeline.row_goal`)."""
 
 
-class Rounds:
-    """What must be forgotten between two rounds of a recursive query, because it was read from the working table.
-
-    Attributes:
-        tables: ids of the WITH queries whose rows change from round to round.
-        slots: (frame slot, source of its initial value) of what was remembered of them.
-    """
-
-    def __init__(self) -> None:
-        self.tables: set[int] = set()
-        self.slots: list[tuple[int, str]] = []
-
-    def reads(self, node: object) -> bool:
-        """Whether a plan depends on the working table."""
-        return bool(self.tables) and any(
-            isinstance(item, logical.CteScan) and item.cte in self.tables for item in walk.walk(node)
-        )
-
-
 class PlanCompiler:
     """Compiles one statement; shared by all functions of its module."""
 
@@ -241,11 +194,8 @@ class PlanCompiler:
         self.module = module
         self.instrument = instrument
         self.instruments: dict[int, int] = {}
-        self.tables: dict[int, CommonTable] = {}
-        self.rounds = Rounds()
-        self.modifying = 0
-        self.frozen_reads = False
-        self.writes = False
+        self.tables: dict[int, int] = {}  # id of a WITH query → frame slot of its `CommonRows`
+        self.reads = False
         self.queue = -1  # frame slot of the foreign-key work that waits for the end of the statement
         self.gathered = -1  # the same of rows that are written many at once
 
@@ -253,8 +203,6 @@ class PlanCompiler:
         """Compile the whole statement; its entry is a function of the execution state."""
         module = self.module
         plan = statement.plan
-        self.writes = statement.writes
-        self.frozen_reads = any(_reads_after_writing(item) for item in walk.walk(plan))
         function = Function(module, "run", ["state"], "rows")
         pipe = Pipeline(self, function)
         ids = [column.id for column in statement.columns]
@@ -269,15 +217,18 @@ class PlanCompiler:
             else:
                 function.line("push(())")
 
-        if self.frozen_reads:
-            function.preamble.append(
-                f"state.reader = {module.bind(operators.frozen_reader, 'frozen')}(state.transaction)"
-            )
-        place = len(function.preamble)
         pipe.produce(plan, {}, ids, consume)
+        if self.reads and statement.writes:
+            function.preamble.insert(0, "state.reader = state.transaction.view()")
+            function.line("state.reader = None")
+        elif self.reads:
+            function.preamble.insert(0, "state.reader = state.cursor_view or state.transaction")
         modifications.finish_statement(pipe)
+        if self.tables and not module.plain:
+            # A WITH query that was not read to its end refers to the state: a cycle, which would keep its rows and files.
+            function.finally_run(f"{function.need('frame')}.clear()")
         if module.frame:
-            function.preamble.insert(place, f"state.frame = [{', '.join(module.frame)}]")
+            function.preamble.insert(0, f"state.frame = [{', '.join(module.frame)}]")
         if self.instrument:
             made = module.bind(Instrument, "Instrument")
             function.preamble.insert(0, f"state.instruments = [{made}() for _ in range({len(self.instruments)})]")
@@ -359,19 +310,14 @@ class PlanCompiler:
         call = f"{name}({', '.join(['state', *arguments])})"
         if function.kind != "plain":
             call = f"(yield from {call})"
-        if arguments and (not keyed or walk.is_volatile(plan)):
+        if arguments and (not keyed or walk.has_effects(plan)):
             return call
         frame = function.need("frame")
-        moves = self.rounds.reads(plan)
         if not arguments:
             slot = self.module.slot()
-            if moves:
-                self.rounds.slots.append((slot, "None"))
             remember = self.module.bind(operators.remember, "remember")
             return f"({frame}[{slot}] or {remember}({frame}, {slot}, {call}))[0]"
         slot = self.module.slot("{}")
-        if moves:
-            self.rounds.slots.append((slot, "{}"))
         remember = self.module.bind(operators.remember_keyed, "remember")
         key = self.module.fresh("t")
         packed = f"({', '.join(arguments)},)" if len(arguments) > 1 else arguments[0]

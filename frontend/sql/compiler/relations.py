@@ -13,6 +13,7 @@ from frontend.isolation import claims
 from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline, produced, references
 from frontend.sql.compiler.source import Binding, Scope
 from frontend.sql.executor import operators, spilling, values
+from frontend.sql.executor.common_rows import CommonRows
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.physical import VirtualPath
 from frontend.sql.plan.virtual_relations import Condition, Reading
@@ -89,7 +90,11 @@ def produce_one_row(pipe: Pipeline, node: logical.OneRow, scope: Scope, needed: 
 def produce_values(pipe: Pipeline, node: logical.Values, scope: Scope, needed: Needed, consume: Consume) -> None:
     """VALUES: a loop over tuples; a single row is code."""
     function, module = pipe.function, pipe.module
-    wanted = [(place, column) for place, column in enumerate(node.columns) if column.id in needed]
+    wanted = [
+        (place, column)
+        for place, column in enumerate(node.columns)
+        if column.id in needed or walk.is_volatile(tuple([row[place] for row in node.rows]))
+    ]
     if node.repeated:
         _produce_repeated(pipe, node, scope, wanted, consume)
         return
@@ -310,173 +315,92 @@ def produce_project_set(
 
 
 def produce_with(pipe: Pipeline, node: logical.With, scope: Scope, needed: Needed, consume: Consume) -> None:
-    """WITH queries become functions; their rows are kept in the frame from the first use on, or streamed."""
+    """Make each WITH query a function whose rows are computed when a scan asks for them, and kept (`CommonRows`).
+
+    Queries that modify data run to completion: before the body if something reads them, else after it and the last
+    one first, as in PostgreSQL. The order decides which of two changes to one row takes effect.
+    """
+    function, module = pipe.function, pipe.module
+    scope = dict(scope)
+    unread: list[str] = []
     for cte in node.ctes:
-        if cte.recursive_step is not None:
-            _recursive(pipe, cte, node, scope)
-        else:
-            _materialized(pipe, cte, scope)
+        slot, here = pipe.plans.frame_slot(pipe)
+        build = partial(_recursive if cte.recursive_step is not None else _common_rows, cte)
+        name, arguments = pipe.sub_function("with", "rows", cte, scope, build)
+        pipe.plans.tables[cte.id] = slot
+        made = f"{module.bind(CommonRows, 'CommonRows')}({', '.join([name, str(module.new_account()), *arguments])})"
+        function.line(f"{here} = {made}" if arguments else f"if {here} is None: {here} = {made}")
+        scope[cte.id] = _new_version(pipe)
+        if cte.modifies:
+            complete = f"{here}.all(state)" if module.plain else f"yield from {here}.complete(state)"
+            (function.line if cte.references else unread.append)(complete)
     pipe.produce(node.body, scope, needed, consume)
+    for complete in reversed(unread):
+        function.line(complete)
 
 
-def _materialized(pipe: Pipeline, cte: logical.CteDefinition, scope: Scope) -> None:
-    from frontend.sql.compiler.plan import CommonTable
-
-    plans = pipe.plans
-    slot, here = plans.frame_slot(pipe)
-    if plans.rounds.reads(cte.plan):
-        plans.rounds.tables.add(cte.id)
-        plans.rounds.slots.append((slot, "None"))
-    ids = [column.id for column in cte.plan.columns]
-    places: list[int] = []
-
-    def gather(inner_pipe: Pipeline, inner: Scope) -> str:
-        rows, found = inner_pipe.materialize(cte.plan, inner, ids)
-        places.extend([found[identity][0] for identity in ids])
-        function = inner_pipe.function
-        function.line(f"{function.need('frame')}[{slot}] = {rows}")
-        return rows
-
-    name, arguments = pipe.sub_function("with", "value", cte.plan, scope, gather)
-    call = f"{name}({', '.join(['state', *arguments])})"
-    run = call if pipe.function.kind == "plain" else f"(yield from {call})"
-    if arguments:
-        pipe.function.line(run)  # depends on outer rows: computed anew each time
-    elif cte.modifies:
-        pipe.function.line(f"if {here} is None: {run}")
-    plans.tables[cte.id] = CommonTable(f"frame[{slot}] if frame[{slot}] is not None else {run}", "", places)
+def _new_version(pipe: Pipeline) -> Binding:
+    """Bind a value for `logical.CteScan.version` that is unlike all earlier ones."""
+    name = pipe.module.fresh("version")
+    pipe.function.line(f"{name} = object()")
+    return Binding(name, False)
 
 
-def _recursive(pipe: Pipeline, cte: logical.CteDefinition, node: logical.With, scope: Scope) -> None:
-    from frontend.sql.compiler.plan import CommonTable, Rounds
+def _push(pipe: Pipeline, cte: logical.CteDefinition, row: str) -> None:
+    """Hand out a row of a WITH query. The next one is not computed ahead if that would lock it or call a volatile function."""
+    pipe.function.line(f"push({row})")
+    if not cte.modifies and walk.has_effects(cte):
+        pipe.function.tick()
 
-    plans, module = pipe.plans, pipe.module
+
+def _row_of(plan: logical.Plan, scope: Scope) -> str:
+    return f"({''.join([scope[column.id].code + ', ' for column in plan.columns])})"
+
+
+def _common_rows(cte: logical.CteDefinition, pipe: Pipeline, scope: Scope) -> None:
+    pipe.produce(cte.plan, scope, produced(cte.plan), lambda row: _push(pipe, cte, _row_of(cte.plan, row)))
+
+
+def _recursive(cte: logical.CteDefinition, pipe: Pipeline, scope: Scope) -> None:
+    function, module = pipe.function, pipe.module
     assert cte.recursive_step is not None
-    step = cte.recursive_step
-    work, _ = plans.frame_slot(pipe, "[]")
-    base_ids = [column.id for column in cte.plan.columns]
-    step_ids = [column.id for column in step.columns]
-    keys = [hash_key(column.type) for column in cte.plan.columns]
+    if cte.distinct:
+        function.line("seen = set(); key = None")
+        key_of = module.bind(operators.row_key_maker([hash_key(item.type) for item in cte.plan.columns]), "key_of")
 
-    def run_rounds(inner_pipe: Pipeline, inner: Scope) -> None:
-        function = inner_pipe.function
-        frame = function.need("frame")
-        if cte.distinct:
-            function.line("seen = set(); key = None")
-            key_of = module.bind(operators.row_key_maker(keys), "key_of")
+    def gather(plan: logical.Plan, inner: Scope) -> None:
+        def consume(row: Scope) -> None:
+            function.line(f"row = {_row_of(plan, row)}")
+            with function.block(f"if (key := {key_of}(row)) not in seen:") if cte.distinct else nullcontext():
+                function.line("seen.add(key); fresh.append(row)" if cte.distinct else "fresh.append(row)")
+                _push(pipe, cte, "row")  # at once: a LIMIT may end a round that has no end
 
-        def gather(plan: logical.Plan, ids: list[int]) -> None:
-            function.line("fresh = []")
+        function.line("fresh = []")
+        with (
+            function.grows("fresh", "fresh[-1]", pipe.spilled(spilling.spill_rows, "fresh")),
+            function.grows("seen", "key", pipe.spilled(spilling.spill_set, "seen"), hashed=True)
+            if cte.distinct
+            else nullcontext(),
+        ):
+            pipe.produce(plan, inner, produced(plan), consume)
 
-            def consume(row: Scope) -> None:
-                function.line(f"row = ({''.join([row[identity].code + ', ' for identity in ids])})")
-                if cte.distinct:
-                    function.line(f"key = {key_of}(row)")
-                    with function.block("if key not in seen:"):
-                        function.line("seen.add(key); fresh.append(row); push(row)")
-                else:
-                    function.line("fresh.append(row); push(row)")  # at once: a LIMIT may end a round that has no end
-
-            with (
-                function.grows("fresh", "fresh[-1]", pipe.spilled(spilling.spill_rows, "fresh")),
-                (
-                    function.grows("seen", "key", pipe.spilled(spilling.spill_set, "seen"), hashed=True)
-                    if cte.distinct
-                    else nullcontext()
-                ),
-            ):
-                inner_pipe.produce(plan, inner, ids, consume)
-
-        gather(cte.plan, base_ids)
-        with function.block(f"while {module.bind(spilling.count_of, 'count_of')}(fresh):"):
-            function.line(f"{frame}[{work}] = fresh")
-            function.tick()
-            place = len(function.lines)
-            outside, plans.rounds = plans.rounds, Rounds()
-            plans.rounds.tables = outside.tables | {cte.id}
-            plans.tables[cte.id] = CommonTable(f"frame[{work}]", "")
-            gather(step, step_ids)
-            forget = ["    " * function.depth + f"{frame}[{slot}] = {initial}" for slot, initial in plans.rounds.slots]
-            function.lines[place:place] = forget
-            outside.slots += plans.rounds.slots
-            plans.rounds = outside
-
-    call = pipe.rows_function("recursive", (cte.plan, step), scope, run_rounds)
-    uses = _uses(node, cte.id)
-    if uses == 1:
-        plans.tables[cte.id] = CommonTable("", call)
-        return
-    slot, _ = plans.frame_slot(pipe)
-    if plans.rounds.reads((cte.plan, step)):
-        plans.rounds.tables.add(cte.id)
-        plans.rounds.slots.append((slot, "None"))
-
-    def gather_all(inner_pipe: Pipeline, inner: Scope) -> str:
-        function = inner_pipe.function
-        function.line("rows = []")
-        arguments = [binding.code for _, binding in sorted(inner.items(), key=lambda item: int(item[0]))]
-        row = module.fresh("r")
-        with function.grows("rows", "rows[-1]", pipe.spilled(spilling.spill_rows, "rows")):
-            inner_pipe.consume_batches(
-                f"{call.split('(')[0]}({', '.join(['state', *arguments])})",
-                row,
-                lambda: function.line(f"rows.append({row})"),
-            )
-        function.line(f"{function.need('frame')}[{slot}] = rows")
-        return "rows"
-
-    name, arguments = pipe.sub_function("with", "value", (cte.plan, step), scope, gather_all)
-    gather_call = f"{name}({', '.join(['state', *arguments])})"
-    run = gather_call if pipe.function.kind == "plain" else f"(yield from {gather_call})"
-    if arguments:
-        pipe.function.line(run)
-    plans.tables[cte.id] = CommonTable(f"frame[{slot}] if frame[{slot}] is not None else {run}", "")
-
-
-def _uses(node: logical.With, identity: int) -> int:
-    """How many scans of the WITH query there are outside its own step; one inside another query's loop counts as many."""
-    count = 0
-    for item in walk.walk((node.ctes, node.body)):
-        if isinstance(item, logical.CteScan) and item.cte == identity:
-            count += 1
-        elif isinstance(item, logical.CteDefinition) and item.id == identity:
-            own = sum(
-                isinstance(inner, logical.CteScan) and inner.cte == identity for inner in walk.walk(item.recursive_step)
-            )
-            count -= own
-    if count == 1 and not _streamable(node.body, identity):
-        return 2
-    return count
-
-
-def _streamable(plan: logical.Plan, identity: int) -> bool:
-    """Whether the only scan is reached through nodes that run their input once."""
-    while True:
-        if isinstance(plan, logical.CteScan):
-            return plan.cte == identity
-        inputs = list(walk.inputs_of(plan))
-        if len(inputs) != 1:
-            return False
-        plan = inputs[0]
+    gather(cte.plan, scope)
+    slot, work_table = pipe.plans.frame_slot(pipe)
+    pipe.plans.tables[cte.id] = slot
+    with function.block(f"while {module.bind(spilling.count_of, 'count_of')}(fresh):"):
+        function.line(f"{work_table} = {module.bind(CommonRows.of, 'work_table')}(fresh)")
+        function.tick()
+        gather(cte.recursive_step, {**scope, cte.id: _new_version(pipe)})
 
 
 def produce_cte_scan(pipe: Pipeline, node: logical.CteScan, scope: Scope, needed: Needed, consume: Consume) -> None:
     """Rows of a WITH query, or of the working table inside its own step."""
-    function, module = pipe.function, pipe.module
-    table = pipe.plans.tables[node.cte]
-    row = module.fresh("r")
+    row = pipe.module.fresh("r")
     found = dict(scope)
     for column, position in zip(node.columns, node.positions, strict=True):
-        place = table.places[position] if table.places is not None else position
-        found[column.id] = Binding(f"{row}[{place}]", True, row, place)
-    if table.stream:
-        pipe.consume_batches(table.stream, row, lambda: consume(found))
-        return
-    function.need("frame")
-    rows = module.fresh("rows")
-    function.line(f"{rows} = {table.fetch}")
-    with function.loop(row, rows):
-        consume(found)
+        found[column.id] = Binding(f"{row}[{position}]", True, row, position)
+    rows = f"{pipe.function.need('frame')}[{pipe.plans.tables[node.cte]}]"
+    pipe.consume_batches(f"{rows}.{'all' if pipe.module.plain else 'batches'}(state)", row, lambda: consume(found))
 
 
 def produce_lock_rows(pipe: Pipeline, node: logical.LockRows, scope: Scope, needed: Needed, consume: Consume) -> None:

@@ -134,8 +134,8 @@ class _Reader:
 
     @property
     def reads(self) -> str:
-        """The source of the transaction, or of its state when the statement began."""
-        return self.function.need("reader" if self.pipe.plans.frozen_reads else "transaction")
+        """The source of what all scans read, which never shows the statement's own writes."""
+        return self.pipe.reader()
 
     def emit(self, scope: Scope) -> None:
         """The consumer's code, for the row in `row` and its key in `key`."""
@@ -170,7 +170,7 @@ class _Reader:
             return Binding(f"{self.module.bind(tid, 'tid')}({self.key})", False)
         if attribute == logical.XMIN:
             version = self.module.bind(operators.row_version, "row_version")
-            return Binding(f"{version}({self.reads}, {self.key})", False)
+            return Binding(f"{version}(state.transaction, {self.reads}, {self.key})", False)
         if attribute == logical.TABLEOID:
             return Binding(str(self.table.oid), False)
         return Binding("0", False)
@@ -268,9 +268,7 @@ def _walk(reader: _Reader, path: AccessPath | None, scope: Scope, bounds: str | 
     with function.block(f"while {scan} is not None and not {scan}.done:" if is_counted else f"while not {scan}.done:"):
         if counters and not reader.with_row and not reader.with_key:
             function.line(f"{' = '.join(counters)} = {counters[0]} + len({scan}.fetch(1024))")
-        elif (
-            indexed and reader.with_row and not pipe.plans.writes
-        ):  # who writes must see what it has done to the next row
+        elif indexed and reader.with_row:
             entry, value, keys = module.fresh("e"), module.fresh("v"), module.fresh("keys")
             rows = module.bind(prefix(reader.table.storage, 0), "rows_at")
             function.line(f"{keys} = [{rows} + {entry} for _, {entry} in {scan}.fetch({chunk})]")
@@ -280,15 +278,10 @@ def _walk(reader: _Reader, path: AccessPath | None, scope: Scope, bounds: str | 
                 reader.decode_value(value)
                 reader.emit(scope)
         elif indexed:
-            entry, value = module.fresh("e"), module.fresh("v")
+            entry = module.fresh("e")
             rows = module.bind(prefix(reader.table.storage, 0), "rows_at")
             with function.block(f"for _, {entry} in {scan}.fetch({chunk}):"):
-                if reader.with_row:
-                    function.line(f"{reader.key} = {rows} + {entry}")
-                    function.line(f"{value} = {reader.reads}.get({reader.key})")
-                    function.line(f"if {value} is None: continue")
-                    reader.decode_value(value)
-                elif reader.with_key:
+                if reader.with_key:
                     function.line(f"{reader.key} = {rows} + {entry}")
                 reader.emit(scope)
         elif reader.with_key:

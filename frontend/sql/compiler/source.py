@@ -80,6 +80,11 @@ class Module:
             self.names[name] = value
         return name
 
+    def new_account(self) -> int:
+        """Return a number under which `ExecutionState.keep` accounts for one collection."""
+        self.account += 1
+        return self.account
+
     def slot(self, initial: str = "None") -> int:
         """A new slot of the execution's frame; `initial` is source."""
         self.frame.append(initial)
@@ -172,9 +177,8 @@ class Function:
             spill: the statement that makes it go on on disk.
             counter: a local that counts its elements, where `len` does not (lists in a dict).
         """
-        self.module.account += 1
         count = counter or f"len({collection})"
-        is_full = f"state.keep({self.module.account}, {count}, {newest}{', True' * hashed})"
+        is_full = f"state.keep({self.module.new_account()}, {count}, {newest}{', True' * hashed})"
         reset = f"; {counter} = 0" if counter else ""
         self.growing.append(f"if {counter or collection} and {is_full}: {spill}{reset}")
         yield
@@ -196,6 +200,10 @@ class Function:
         if len(self.lines) == before:
             self.line("pass")
         self.depth -= 1
+
+    def finally_run(self, text: str) -> None:
+        """Run a line after all lines so far, however they end."""
+        self.lines = ["    try:", *["    " + line for line in self.lines], f"    finally: {text}"]
 
     def tick(self) -> None:
         """A place where the execution may pause, and where growing collections are accounted for."""

@@ -65,6 +65,9 @@ Scanner = Callable[["Transaction", list[tuple[bytes, bytes]], "Context"], list[N
 """(transaction, stored rows with their keys, context) → what is to be written for them, in their order."""
 
 WRITERS_MAX = 512
+_FREE_SCANS_MAX = 12
+"""Enough for a batch of random keys, in which about one key in each doubling is the smallest so far."""
+
 _ROW_ID = Struct(">IHQ")
 
 _AFTER_HOLDER = f"transaction.lock(key, {EXCLUSIVE}); "
@@ -111,6 +114,7 @@ class RowWriter:
         delete(transaction, key, row): remove the row and its entries.
         insert_many(transaction, rows, context, row_kind=INSERT): many rows; for COPY, bulk INSERT, and rewritten tables (MOVED).
         decode: stored bytes → row.
+        referable: attribute numbers of the columns that a foreign key could refer to.
     """
 
     def __init__(self, target: logical.WriteTarget) -> None:
@@ -121,6 +125,13 @@ class RowWriter:
         others = [bound for bound in target.indexes if not bound.index.holds_rows]
         self.secondary = [bound for bound in others if bound.index.method != "gin"]
         self.inverted = [bound for bound in others if bound.index.method == "gin"]
+        self.referable = frozenset(self.table.row_key).union(
+            *[
+                [part.number for part in bound.index.key]
+                for bound in self.secondary
+                if bound.index.exclusive and bound.predicate is None and all(part.number for part in bound.index.key)
+            ]
+        )
         module = Module(plain=True)
         source = _WriterSource(self, module)
         source.write_prepare()
@@ -553,17 +564,20 @@ class _WriterSource:
         function.finish("found")
 
     def write_insert_many(self) -> None:
-        """Without duplicate reads where a key cannot exist: past the last key, or in a table that was empty."""
+        """Check a batch of rows and buffer it at once. `_DuplicateCheck` saves most reads of the storage view."""
         if not self.table.row_key and not any(bound.index.exclusive for bound in self.writer.secondary):
             self._write_insert_private()
             return
         encode = self.module.bind(row_encoder(self.table.columns), "encode_row")
-        low, high = prefix(self.storage, 0), successor(prefix(self.storage, 0))
         function = self._function("insert_many", ["transaction", "rows", "context=None", f"row_kind={INSERT}"])
-        last_key = self.module.bind(_LastKey(low, high), "last_key")
-        function.line(f"last = {last_key}.find(transaction)")
-        function.line("empty = not last")
-        function.line("writes = transaction.writes; find = transaction.find; entries = {}")
+        function.line("writes = transaction.writes; entries = {}")
+
+        def is_taken(key: str, index_id: int) -> str:
+            check = self.module.fresh("check")
+            end = self.module.bind(successor(prefix(self.storage, index_id)), "end")
+            function.preamble.append(f"{check} = {self.module.bind(_DuplicateCheck, 'Check')}(transaction, {end})")
+            return f"({key} in entries or (({key} < {check}.free or {key} in writes) and {check}.finds({key})))"
+
         each = "row" if self.table.row_key else "row, row_id"
         with function.block(
             f"for {each} in {'rows' if self.table.row_key else 'zip(rows, transaction.row_ids(len(rows)))'}:"
@@ -571,10 +585,7 @@ class _WriterSource:
             self._prepare(function, "row", None)
             function.line(f"key = {self._row_key('row', 'row_id')}")
             if self.table.row_key:
-                with function.block("if key <= last:"):
-                    known = "(key in entries or (not empty and find(key) is not None))"
-                    function.line(f"if {known}: {self._duplicate(None, [], 'row', 'key')}")
-                function.line("else: last = key")
+                function.line(f"if {is_taken('key', 0)}: {self._duplicate(None, [], 'row', 'key')}")
             if self.writer.secondary or self.writer.inverted:
                 function.line("suffix = key[6:]")
             function.line(f"entries[key] = ({encode}(row), row_kind)")
@@ -584,7 +595,7 @@ class _WriterSource:
                     entry = self.module.fresh("entry")
                     unique, _, values = self._entry(function, bound, "row", "suffix", entry)
                     if unique:
-                        known = f"({entry} in entries or (not empty and find({entry}) is not None))"
+                        known = is_taken(entry, bound.index.index_id)
                         test = known if unique == "True" else f"{unique} and {known}"
                         function.line(f"if {test}: {self._duplicate(bound, values, 'row', entry)}")
                     kind = f"{UNIQUE_PUT} if {unique} else {ENTRY_PUT}" if unique else str(ENTRY_PUT)
@@ -599,7 +610,6 @@ class _WriterSource:
             function.line("put = transaction.put")
             function.line("for key, (value, kind) in entries.items(): put(key, value, kind)")
         function.line("else: transaction.put_new(entries)")
-        function.line(f"{last_key}.note(transaction, last)")
         function.finish("len(rows)")
 
     def _write_insert_private(self) -> None:
@@ -734,48 +744,41 @@ class _WriterSource:
 
     def _update_kind(self, touched: frozenset[int]) -> str:
         """KEY_UPDATE where a column that a foreign key could refer to has really changed, else a non-key update."""
-        referable: set[int] = set()
-        for bound in self.writer.secondary:
-            if bound.index.exclusive and bound.predicate is None and all(part.number for part in bound.index.key):
-                referable.update([part.number for part in bound.index.key])
-        referable.update(self.table.row_key)
-        watched = sorted(referable & touched)
+        watched = sorted(self.writer.referable & touched)
         if not watched:
             return str(UPDATE)
         same = " and ".join([f"old[{number - 1}] == new[{number - 1}]" for number in watched])
         return f"{UPDATE} if {same} else {KEY_UPDATE}"
 
 
-class _LastKey:
-    """The greatest row key of a table, as a transaction sees it; remembered between the batches of one COPY."""
+class _DuplicateCheck:
+    """Looks for the keys of one batch in one table or unique index. It keeps nothing from one batch to the next.
 
-    def __init__(self, low: bytes, high: bytes) -> None:
-        self._low = low
-        self._high = high
-        self._known = (0, 0, 0, b"")
+    Keys that are loaded in order lie beyond all stored ones, so one short scan proves that none of them is stored.
 
-    def find(self, transaction: Transaction) -> bytes:
-        """b"" where the table is empty."""
-        txid, snapshot, writes, last = self._known
-        if txid == transaction.txid and snapshot == transaction.snapshot and writes == len(transaction.writes):
-            return last
-        return _last_key(self._low, self._high, transaction)
+    Attributes:
+        free: the snapshot has no key from here to the end of the table or index.
+    """
 
-    def note(self, transaction: Transaction, last: bytes) -> None:
-        """Holds until the transaction writes something else, or sees more."""
-        self._known = (transaction.txid, transaction.snapshot, len(transaction.writes), last)
+    __slots__ = ("_scans_left", "_transaction", "free")
 
+    def __init__(self, transaction: Transaction, end: bytes) -> None:
+        self._transaction = transaction
+        self._scans_left = _FREE_SCANS_MAX
+        self.free = end
 
-def _last_key(low: bytes, high: bytes, transaction: Transaction) -> bytes:
-    """The greatest row key that the transaction sees in the table; b"" where there is none."""
-    ranges_before = len(transaction.ranges)
-    scan = transaction.scan(low, high, reverse=True)
-    found: list[tuple[bytes, bytes]] = []
-    while not scan.done and not found:
-        found = scan.fetch(1)
-    # No result depends on what was read here: what others insert is found by the inserted keys' own checks.
-    del transaction.ranges[ranges_before:]
-    return found[0][0] if found else b""
+    def finds(self, key: bytes) -> bool:
+        """Tell whether the transaction sees `key`. Raises KeyIsBusy if another transaction is writing it."""
+        transaction = self._transaction
+        if self._scans_left and key < self.free and key not in transaction.writes:
+            # The scan is no part of a serializable read set: COMMIT checks the inserted keys themselves.
+            scan = transaction.store.scan(key, self.free, transaction.snapshot)
+            if not scan.fetch(1) and scan.done:
+                self._scans_left -= 1
+                self.free = key
+                return False
+            self._scans_left = 0
+        return transaction.find(key) is not None
 
 
 def expression_function(expression: logical.Expression, *columns: logical.ColumnRef) -> Callable[..., Any]:

@@ -7,17 +7,17 @@ What may take long is a generator that yields an empty batch now and then and re
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
-from copy import copy
 from itertools import zip_longest
 from time import perf_counter
 from typing import Any
 
 from frontend.errors import SqlError
 from frontend.isolation.transaction import Transaction
+from frontend.isolation.visibility import Reader
 from frontend.sql.executor.values import flattened
 
 __all__ = [
-    "NULL_HIGH", "NULL_LOW", "Descending", "Stop", "flattened", "frozen_reader", "perf_counter", "quantified_rows",
+    "NULL_HIGH", "NULL_LOW", "Descending", "Stop", "flattened", "perf_counter", "quantified_rows",
     "remember", "remember_keyed", "row_count", "row_key_maker", "row_version", "run_to_end", "side_by_side", "single",
     "spread_rows", "zip_longest",
 ]  # fmt: skip
@@ -142,24 +142,9 @@ def row_key_maker(keys: Sequence[Callable[[Any], Any] | None]) -> Callable[[tupl
     )
 
 
-def row_version(transaction: Transaction, key: bytes) -> int:
-    """xmin: low 32 bits of the commit timestamp of the version, of the transaction's id for its own writes."""
-    if key in transaction.writes:
+def row_version(transaction: Transaction, reader: Reader, key: bytes) -> int:
+    """Return xmin: the low 32 bits of the version's commit timestamp, or of the transaction's id for its own writes."""
+    if reader.written(key) is not None:
         return transaction.txid & 0xFFFFFFFF
-    found = transaction.store.get_version(key, transaction.snapshot)
+    found = reader.store.get_version(key, reader.snapshot)
     return found[0] & 0xFFFFFFFF if found is not None else 0
-
-
-def frozen_reader(transaction: Transaction) -> Transaction:
-    """The transaction as it is now, for reading: WITH queries that write and the main query see one and the same state."""
-    reader = Transaction(
-        transaction.store,
-        transaction.snapshot,
-        transaction.next_row_id,
-        serializable=transaction.serializable,
-        read_only=True,
-    )
-    reader.writes = copy(transaction.writes)
-    reader.reads = transaction.reads
-    reader.ranges = transaction.ranges
-    return reader

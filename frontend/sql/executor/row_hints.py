@@ -28,7 +28,7 @@ from storage import keys
 from storage.catalog import Index, Table
 
 if TYPE_CHECKING:
-    from frontend.isolation.transaction import Transaction
+    from frontend.isolation.visibility import Reader
 
 BLOCKS_MAX = 16_384
 """Of all tables together: 32 MiB, for four million keys."""
@@ -51,7 +51,7 @@ _RUNS_MAX = 4
 _row_key = Struct(">IHQ").pack
 
 Row = list[Any]
-Finder = Callable[["Transaction", int], tuple[bytes, Row] | None]
+Finder = Callable[["Reader", int], tuple[bytes, Row] | None]
 """(transaction, key) → the row's view key and its values; None where there is no such row."""
 
 
@@ -110,7 +110,7 @@ def row_finder(
     Args:
         column: how the index has that integer.
         decode: makes a list of a stored row.
-        is_joined: other rows lead to them (`Transaction.get_joined`).
+        is_joined: other rows lead to them (`Reader.get_joined`).
     """
     storage, place = table.storage, index.key[0].number - 1
     entries_at, rows_at = keys.prefix(storage, index.index_id), keys.prefix(storage, 0)
@@ -118,7 +118,7 @@ def row_finder(
     hints = _room.hints.setdefault(entries_at, _Hints())
     block_of = hints.blocks.get
 
-    def find(transaction: Transaction, number: int) -> tuple[bytes, Row] | None:
+    def find(transaction: Reader, number: int) -> tuple[bytes, Row] | None:
         block = block_of(number >> 8)
         # A wrong hint would count as a read, and a serializable transaction could lose because of it.
         if block is not None and (row_id := block[number & 255]) and not transaction.serializable:
@@ -142,7 +142,7 @@ def row_finder(
     return find
 
 
-def _learn(hints: _Hints, transaction: Transaction, number: int, low: bytes) -> None:
+def _learn(hints: _Hints, transaction: Reader, number: int, low: bytes) -> None:
     """Learn a block from its committed entries. They begin with `low`, and their last byte is their place in it."""
     store, snapshot = transaction.store, transaction.snapshot
     block = _guess(lambda place: int.from_bytes(store.get(low + place.to_bytes(), snapshot) or b""))

@@ -22,6 +22,7 @@ from frontend.sql.executor.temporary_files import TemporaryFiles
 if TYPE_CHECKING:
     from frontend.context import Context
     from frontend.isolation.transaction import Transaction
+    from frontend.isolation.visibility import Reader
 
 WORK_BYTES_MAX = 64 << 20
 HELD_BYTES_MAX = 512 << 20
@@ -46,7 +47,9 @@ class ExecutionState:
     """One execution of one plan.
 
     Attributes:
-        transaction: what the plan reads from and writes to.
+        transaction: what the plan writes to, and what its constraints are checked against.
+        cursor_view: the transaction as it was when a cursor or portal began, if other statements may run between its rows.
+        reader: what all scans of the plan read; the plan sets it when it begins (`frontend.isolation.visibility`).
         parameters: decoded values of $1…$n, in order.
         context: what expressions may ask of the session.
         processed: rows inserted, updated or deleted by the statement proper (for the command tag); for SELECT the session
@@ -61,7 +64,7 @@ class ExecutionState:
     """
 
     __slots__ = (
-        "constraints_deferred", "context", "deferred", "files", "frame", "hash_bytes_max", "instruments", "parameters", "processed", "reader",
+        "constraints_deferred", "context", "cursor_view", "deferred", "files", "frame", "hash_bytes_max", "instruments", "parameters", "processed", "reader",
         "transaction", "work_bytes_max", "_kept",
     )  # fmt: skip
 
@@ -78,7 +81,8 @@ class ExecutionState:
         constraints_deferred: dict[int | None, bool] | None = None,
     ) -> None:
         self.transaction = transaction
-        self.reader = transaction  # what scans read: the transaction, or its state when the statement began
+        self.cursor_view: Reader | None = None
+        self.reader: Reader | None = None
         self.parameters = parameters
         self.context = context
         self.processed = 0

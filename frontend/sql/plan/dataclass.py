@@ -11,6 +11,9 @@ import dataclasses
 from collections.abc import Callable
 from typing import Any
 
+NODE_CLASSES: set[type] = set()
+"""Every class that was defined with this decorator. `walk.py` enters the instances of all of them."""
+
 
 def dataclass(*, frozen: bool, slots: bool, kw_only: bool) -> Callable[[type], type]:
     """See the module."""
@@ -22,6 +25,7 @@ def dataclass(*, frozen: bool, slots: bool, kw_only: bool) -> Callable[[type], t
         made: type = dataclasses.dataclass(init=False, repr=False, eq=False, slots=True, kw_only=True)(plain)
         for name, function in _SHARED.items():
             setattr(made, name, function)
+        NODE_CLASSES.add(made)
         return made
 
     return make

@@ -56,7 +56,7 @@ def _same(left: Any, right: Any, renamed: dict[int, int]) -> bool:
     if not dataclasses.is_dataclass(left):
         return bool(left == right)
     for field in dataclasses.fields(left):
-        if not field.compare or field.name == "outer" or (field.name == "name" and isinstance(left, logical.Column)):
+        if not field.compare or (field.name == "name" and isinstance(left, logical.Column)):
             continue
         a, b = getattr(left, field.name), getattr(right, field.name)
         if field.name in ("id", "cte"):

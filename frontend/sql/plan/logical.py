@@ -289,22 +289,19 @@ class RowComparison(Expression):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ScalarSubquery(Expression):
-    """(SELECT …) as a value; 21000 where it gives more than one row. `outer`: column ids it takes from outside."""
+    """(SELECT …) as a value; 21000 where it gives more than one row."""
 
     plan: Plan
-    outer: frozenset[int]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Exists(Expression):
     plan: Plan
-    outer: frozenset[int]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ArraySubquery(Expression):
     plan: Plan
-    outer: frozenset[int]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -316,7 +313,6 @@ class QuantifiedSubquery(Expression):
 
     operands: tuple[Expression, ...]
     plan: Plan
-    outer: frozenset[int]
     comparison: Expression
     all: bool
 
@@ -329,6 +325,7 @@ class SetReturningCall(Expression):
     signature: str
     arguments: tuple[Expression, ...]
     strict: bool
+    volatile: Literal["i", "s", "v"]
     columns: tuple[Column, ...] = ()  # its result columns where it returns a record
 
 
@@ -408,11 +405,17 @@ class OneRow(Plan):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CteScan(Plan):
-    """Rows of the WITH query `cte`; `positions[i]` indexes its columns. Inside its own recursive step: the work table."""
+    """Rows of the WITH query `cte`; `positions[i]` indexes its columns. Inside its own recursive step: the work table.
+
+    `version` is set where the rows change while the statement runs: the WITH query depends on an outer row, or this is
+    the work table. It refers to the id `cte`, which the definition provides like a column that has a new value each time.
+    So the scan is an outer reference like any other, and no rewrite or cache can take it for constant.
+    """
 
     cte: int
     positions: tuple[int, ...]
     alias: str
+    version: ColumnRef | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -7,9 +7,11 @@ aggregates without keys, sub-generators).
 
 from __future__ import annotations
 
+from dataclasses import field
 from typing import TYPE_CHECKING, Literal
 
 from frontend.sql.plan.logical import Aggregate, Expression, Plan, Scan, Sort
+from frontend.sql.plan.walk import NOT_EVALUATED, expressions_of
 
 if TYPE_CHECKING:
     from dataclasses import dataclass
@@ -69,7 +71,7 @@ class AccessPath:
     not_null: bool = False
     prefix: str | None = None
     reverse: bool = False
-    conditions: tuple[Expression, ...] = ()
+    conditions: tuple[Expression, ...] = field(default=(), metadata=NOT_EVALUATED)
     unique: bool = False
     rows: float = 1.0
     lookups: float = 1.0
@@ -79,15 +81,7 @@ class AccessPath:
     @property
     def expressions(self) -> tuple[Expression, ...]:
         """Everything the path evaluates before it can look."""
-        found = [item for item in self.equals if item is not None]
-        found.extend(self.many or ())
-        if self.many_array is not None:
-            found.append(self.many_array)
-        found.extend([bound.value for bound in (self.low, self.high) if bound is not None])
-        found.extend([item.operand for item in self.search])
-        for arm in self.arms:
-            found.extend(arm.expressions)
-        return tuple(found)
+        return tuple(expressions_of(self))
 
     @property
     def ordered(self) -> bool:
@@ -123,7 +117,7 @@ class ColumnCondition:
     operator: str
     values: tuple[Expression, ...]
     array: Expression | None
-    condition: Expression
+    condition: Expression = field(metadata=NOT_EVALUATED)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -138,13 +132,6 @@ class VirtualPath:
     conditions: tuple[ColumnCondition, ...] = ()
     reverse: bool = False
     key: tuple[int, Expression] | None = None
-
-    @property
-    def expressions(self) -> tuple[Expression, ...]:
-        """Everything that is evaluated before the relation is asked."""
-        arrays = [item.array for item in self.conditions if item.array is not None]
-        keys = () if self.key is None else (self.key[1],)
-        return (*[value for item in self.conditions for value in item.values], *arrays, *keys)
 
 
 JoinKind = Literal["inner", "left", "right", "full", "semi", "anti"]

@@ -1,162 +1,132 @@
-"""Walking and rewriting bound expressions and plans (`logical.py`) without naming every class.
+"""The one traversal of bound and physical plans, derived from the node definitions.
 
-Which fields of a class hold expressions, plans or the parts between (sort keys, aggregate calls …) is read once a class
-from its annotations, so a new node in `logical.py` is walked without any change here. Everything is recursive into the
-plans of subquery expressions too, because correlation makes them part of the expression.
+A node is an instance of any class in `logical.py` or `physical.py`. The traversal enters every field of a node unless the
+field's annotation names only types that cannot hold a node, so a new class or field is traversed by default. That includes
+access paths, and the plans of subqueries.
 
-    walk(node)                 every expression, plan and part below (and including) node, parents first
-    expressions_of(plan)       the expressions of one plan node itself, not of its inputs
-    rewrite(node, function)    a new tree: `function` gives an expression's replacement, or None to go on below it
+    walk(node)                 every node in the tree, parents first
+    map_children(node, f)      the node with `f` applied to each child; all rewriting is built on this
+    rewrite(node, f)           a new tree: `f` gives an expression's replacement, or None to go on below it
     rewrite_plans(plan, f)     a new tree: `f` is given every plan node after its inputs were rewritten
-    free_columns(node)         ids that the node refers to but nothing inside it produces: its correlation
+
+The properties of a tree are computed from it and never stored in it, so they cannot become stale: `free_columns`
+(outer references), `is_volatile` and `has_effects`. `planner/invariants.py` checks that planning preserves them.
 """
 
 from __future__ import annotations
 
 import dataclasses
+import re
 from collections.abc import Callable, Iterator
 from typing import Any, TypeVar
 
 from frontend.sql.plan import logical
+from frontend.sql.plan.dataclass import NODE_CLASSES
 
 Node = TypeVar("Node")
 
-_PARTS = (
-    logical.SortKey,
-    logical.AggregateCall,
-    logical.WindowCall,
-    logical.WindowFrame,
-    logical.CteDefinition,
-    logical.WriteTarget,
-    logical.BoundIndex,
-    logical.OnConflict,
-    logical.PolicyCheck,
-    logical.MergeAction,
-)
-_WORDS = ("Expression", "Plan", "SetReturningCall", *(part.__name__ for part in _PARTS))
-_WALKED = (logical.Expression, logical.Plan, *_PARTS)
 SUBQUERIES = (logical.ScalarSubquery, logical.Exists, logical.ArraySubquery, logical.QuantifiedSubquery)
 
+NOT_EVALUATED = {"evaluated": False}
+"""Metadata of a field whose expressions only describe the node, for EXPLAIN and estimates. The traversal skips it."""
 
-_child_fields: dict[type, tuple[str, ...]] = {}
+_LEAF_TYPES = frozenset(
+    {"bool", "int", "float", "str", "None", "tuple", "frozenset", "Literal", "JoinKind"}
+    | {"Column", "RowLock", "CastPath", "Table", "Index", "Constraint", "KeyColumn"}
+)
+"""Types that hold no nodes. A missing name costs time, never a wrong result."""
+
+_child_fields: dict[type, tuple[str, ...]] = {logical.Constant: ()}
 
 
 def child_fields(kind: type) -> tuple[str, ...]:
-    """The fields of a node class that (may) hold expressions, plans or parts, in declaration order."""
+    """Return the names of the fields of a node class that may hold nodes, in declaration order."""
     names = _child_fields.get(kind)
     if names is None:
         names = _child_fields[kind] = tuple(
             field.name
             for field in dataclasses.fields(kind)
-            if field.name not in ("columns", "path") and any(word in str(field.type) for word in _WORDS)
+            if field.metadata.get("evaluated", True)
+            and not _LEAF_TYPES.issuperset(re.findall(r"\w+", re.sub(r"""(["']).*?\1""", "", str(field.type))))
         )
     return names
 
 
-def walk(node: object) -> Iterator[Any]:
-    """Every expression, plan and part in the tree, parents before children; tuples are gone through."""
-    stack: list[object] = [node]
+def walk(node: object, stop: type | tuple[type, ...] = ()) -> Iterator[Any]:
+    """Yield every node in the tree, parents before children. Nodes of the classes `stop` are yielded but not entered."""
+    stack: list[Any] = [node]
     while stack:
         item = stack.pop()
-        if isinstance(item, tuple):
-            stack.extend(reversed(item))
-        elif isinstance(item, _WALKED):
+        if type(item) in NODE_CLASSES:
             yield item
-            stack.extend([getattr(item, name) for name in reversed(child_fields(type(item)))])
+            if not (stop and isinstance(item, stop)):
+                stack.extend([getattr(item, name) for name in reversed(child_fields(type(item)))])
+        elif isinstance(item, tuple):
+            stack.extend(reversed(item))
 
 
 def walk_local(node: object) -> Iterator[logical.Expression]:
-    """Every expression in the tree but those inside subqueries' plans."""
-    stack: list[object] = [node]
-    while stack:
-        item = stack.pop()
-        if isinstance(item, tuple):
-            stack.extend(reversed(item))
-        elif isinstance(item, _WALKED) and not isinstance(item, logical.Plan):
-            if isinstance(item, logical.Expression):
-                yield item
-            stack.extend([getattr(item, name) for name in reversed(child_fields(type(item)))])
+    """Yield every expression in the tree except those inside plans, such as the plans of subqueries."""
+    return (item for item in walk(node, logical.Plan) if isinstance(item, logical.Expression))
 
 
-def expressions_of(plan: logical.Plan) -> Iterator[logical.Expression]:
-    """The expressions directly in a plan node (also inside its sort keys, calls and targets), not those of its inputs."""
-    stack: list[object] = [getattr(plan, name) for name in reversed(child_fields(type(plan)))]
-    while stack:
-        item = stack.pop()
-        if isinstance(item, tuple):
-            stack.extend(reversed(item))
-        elif isinstance(item, logical.Expression):
-            yield item
-        elif isinstance(item, _PARTS):
-            stack.extend([getattr(item, name) for name in reversed(child_fields(type(item)))])
+def _nearest(node: object) -> Iterator[Any]:
+    """Yield the plans and expressions below a node that no other plan or expression lies above."""
+    return walk(tuple([getattr(node, name) for name in child_fields(type(node))]), (logical.Plan, logical.Expression))
+
+
+def expressions_of(node: object) -> Iterator[logical.Expression]:
+    """Yield the expressions of one node, also inside its sort keys, calls and access path, but not those of its inputs."""
+    return (item for item in _nearest(node) if isinstance(item, logical.Expression))
 
 
 def inputs_of(plan: logical.Plan) -> Iterator[logical.Plan]:
-    """The plan nodes directly below one, WITH queries before the body."""
-    for name in child_fields(type(plan)):
-        value = getattr(plan, name)
-        if isinstance(value, logical.Plan):
-            yield value
-        elif isinstance(value, tuple):
-            for item in value:
-                if isinstance(item, logical.CteDefinition):
-                    yield item.plan
-                    if item.recursive_step is not None:
-                        yield item.recursive_step
+    """Yield the plan nodes directly below one, WITH queries before the body."""
+    return (item for item in _nearest(plan) if isinstance(item, logical.Plan))
+
+
+def map_children(node: Node, function: Callable[[Any], Any]) -> Node:
+    """Return a node or tuple with `function` applied to each child; the same object if nothing changes."""
+    if type(node) in NODE_CLASSES:
+        changes: dict[str, Any] = {}
+        for name in child_fields(type(node)):
+            old = getattr(node, name)
+            if old is not None and (new := function(old)) is not old:
+                changes[name] = new
+        return dataclasses.replace(node, **changes) if changes else node  # type: ignore[type-var]
+    if isinstance(node, tuple):
+        items = [function(item) for item in node]
+        if any(new is not old for new, old in zip(items, node, strict=True)):
+            return tuple(items)  # type: ignore[return-value]
+    return node
 
 
 def rewrite(node: Node, function: Callable[[logical.Expression], logical.Expression | None]) -> Node:
-    """The tree with each expression for which `function` returns one replaced by it; others are looked into.
+    """Return the tree with each expression for which `function` returns one replaced by it; others are entered.
 
-    A replacement is not looked into again. Unchanged parts are shared with the old tree. `outer` of subqueries is kept right.
+    A replacement is not entered. Unchanged parts are shared with the old tree.
     """
-    if isinstance(node, tuple):
-        changed = [rewrite(item, function) for item in node]
-        if all(new is old for new, old in zip(changed, node, strict=True)):
-            return node
-        return tuple(changed)  # type: ignore[return-value]
-    if not isinstance(node, _WALKED):
-        return node
-    if isinstance(node, logical.Expression):
-        replacement = function(node)
-        if replacement is not None:
-            return replacement  # type: ignore[return-value]
-    changes: dict[str, Any] = {}
-    for name in child_fields(type(node)):
-        old = getattr(node, name)
-        new = rewrite(old, function)
-        if new is not old:
-            changes[name] = new
-    if not changes:
-        return node
-    result = dataclasses.replace(node, **changes)
-    if isinstance(result, SUBQUERIES) and "plan" in changes:
-        result = dataclasses.replace(result, outer=free_columns(result.plan))
+
+    def visit(item: Any) -> Any:
+        if isinstance(item, logical.Expression) and (replacement := function(item)) is not None:
+            return replacement
+        return map_children(item, visit)
+
+    result: Node = visit(node)
     return result
 
 
-def rewrite_plans(plan: logical.Plan, function: Callable[[logical.Plan], logical.Plan]) -> logical.Plan:
-    """The tree with `function` applied to every plan node, inputs first; plans of subquery expressions are left alone."""
-    changes: dict[str, Any] = {}
-    for name in child_fields(type(plan)):
-        old = getattr(plan, name)
-        new: Any = old
-        if isinstance(old, logical.Plan):
-            new = rewrite_plans(old, function)
-        elif isinstance(old, tuple) and old and isinstance(old[0], logical.CteDefinition):
-            new = tuple(
-                dataclasses.replace(
-                    item,
-                    plan=rewrite_plans(item.plan, function),
-                    recursive_step=None
-                    if item.recursive_step is None
-                    else rewrite_plans(item.recursive_step, function),
-                )
-                for item in old
-            )
-        if new is not old:
-            changes[name] = new
-    return function(dataclasses.replace(plan, **changes) if changes else plan)
+def rewrite_plans(node: Node, function: Callable[[logical.Plan], logical.Plan], *, subqueries: bool = False) -> Node:
+    """Return the tree with `function` applied to every plan node, inputs first; with `subqueries` also in expressions."""
+
+    def visit(item: Any) -> Any:
+        if isinstance(item, logical.Expression) and not subqueries:
+            return item
+        item = map_children(item, visit)
+        return function(item) if isinstance(item, logical.Plan) else item
+
+    result: Node = visit(node)
+    return result
 
 
 def substitute(node: Node, replacements: dict[int, logical.Expression]) -> Node:
@@ -184,6 +154,12 @@ def free_columns(node: object) -> frozenset[int]:
             used.add(item.id)
         elif isinstance(item, logical.Plan):
             made.update([column.id for column in item.columns])
+            if isinstance(item, logical.Insert):
+                made.add(item.xmax_id)
+        elif isinstance(item, logical.CteDefinition):
+            made.add(item.id)
+        elif isinstance(item, logical.MergeAction):
+            made.update([column.id for column, _ in item.records])
         elif isinstance(item, logical.WriteTarget):
             made.update(item.row_ids)
         elif isinstance(item, logical.OnConflict):
@@ -192,9 +168,19 @@ def free_columns(node: object) -> frozenset[int]:
     return frozenset(used - made)
 
 
+def is_volatile_call(node: object) -> bool:
+    """Tell whether this very node calls a volatile function."""
+    return isinstance(node, logical.Call | logical.SetReturningCall) and node.volatile == "v"
+
+
 def is_volatile(node: object) -> bool:
-    """Whether the tree calls a volatile function anywhere."""
-    return any(isinstance(item, logical.Call) and item.volatile == "v" for item in walk(node))
+    """Tell whether the tree calls a volatile function anywhere."""
+    return any(map(is_volatile_call, walk(node)))
+
+
+def has_effects(node: object) -> bool:
+    """Tell whether it matters how many rows of the tree are computed: it locks rows or calls a volatile function."""
+    return any(isinstance(item, logical.LockRows) or is_volatile_call(item) for item in walk(node))
 
 
 def conjuncts(condition: logical.Expression | None) -> list[logical.Expression]:

@@ -21,6 +21,7 @@ from frontend.sql.executor.stored_numbers import VALUES_MAX
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.physical import AccessPath, HashLookup, NestedLoop, OrderedAggregate, PresortedSort, VirtualPath
 from frontend.sql.plan.walk import conjuncts
+from frontend.sql.planner import invariants
 from frontend.sql.planner.access import (
     ENTRY_COST,
     ROW_COST,
@@ -34,6 +35,7 @@ from frontend.sql.planner.access import (
 )
 from frontend.sql.planner.estimates import RECURSION, reference_to, wanted_rows
 from frontend.sql.planner.joins import JoinPlanner, Wish, equalities, is_single, taken_apart, usable
+from frontend.sql.planner.leakproof import is_leakproof
 from frontend.sql.planner.rewrite import push, rewrite
 from frontend.sql.planner.statistics import NoStatistics, TableStatistics
 from frontend.types import oids
@@ -51,6 +53,7 @@ def plan(
     rewritten = rewrite(statement.plan)
     planner.learn(rewritten)
     physical = planner.physical(rewritten)
+    invariants.check(statement.plan, physical)
     return replace(statement, plan=physical, cost=planner.cost(physical).total)
 
 
@@ -74,6 +77,8 @@ def _hashed_exists(exists: logical.Exists) -> logical.Expression:
     rest: list[logical.Expression] = []
     for part in conjuncts(plan.condition):
         if references(part) <= made:
+            if operands and not is_leakproof(part):
+                return exists  # it could fail for a row that the equalities before it leave out
             rest.append(part)
             continue
         if not isinstance(part, logical.Call) or not is_plain_equality(part):
@@ -111,7 +116,6 @@ def _hashed_exists(exists: logical.Exists) -> logical.Expression:
             input=filtered(plan.input, rest),
             expressions=tuple([reference_to(column) for column in columns]),
         ),
-        outer=frozenset(),
         comparison=comparison,
         all=False,
     )
@@ -236,10 +240,21 @@ class Planner(JoinPlanner):
         if not outer or (best is not None and any(item is part for item in best.answered for part in outer)):
             return None
         outside = frozenset().union(*[_from_outside(part, own) for part in outer])
-        values, keys, types, rest = equalities(outer, outside, own)
-        if not keys or walk.is_volatile(tuple(conditions)):
+        if walk.is_volatile(tuple(conditions)):
             return None
-        inside = [part for part in conditions if not any(part is item for item in outer)]
+        # The hash table is built from rows that no outer row may ask for. So an expression that can fail is evaluated
+        # there only if no condition that was to protect it has to wait for the look-up.
+        inside: list[logical.Expression] = []
+        keyed: list[logical.Expression] = []
+        rest: list[logical.Expression] = []
+        for part in conditions:
+            is_outer = any(part is item for item in outer)
+            key = equalities([part], outside, own)[1] if is_outer else []
+            is_safe = not (keyed or rest) or is_leakproof(key[0] if key else part)
+            (rest if not is_safe or (is_outer and not key) else keyed if key else inside).append(part)
+        if not keyed:
+            return None
+        values, keys, types, _ = equalities(keyed, outside, own)
         found = HashLookup(
             columns=scan.columns,
             input=self._scan(scan, inside),
@@ -257,7 +272,7 @@ class Planner(JoinPlanner):
         answered: Sequence[logical.Expression],
     ) -> logical.Plan:
         rest = [condition for condition in conditions if not any(condition is item for item in answered)]
-        found = replace(scan, path=self._planned_path(path), repeated=self._repeated(scan))
+        found = replace(scan, path=self.expressions(path), repeated=self._repeated(scan))
         return filtered(found, self.expressions(tuple(rest)))
 
     def _repeated(self, scan: logical.Scan) -> frozenset[int]:
@@ -273,24 +288,6 @@ class Planner(JoinPlanner):
         return frozenset(
             [attribute for attribute, column in known if column is not None and column.distinct < VALUES_MAX]
         )
-
-    def _planned_path(self, path: AccessPath) -> AccessPath:
-        changes: dict[str, Any] = {}
-        if path.equals:
-            changes["equals"] = tuple([None if item is None else self.expressions(item) for item in path.equals])
-        if path.many is not None:
-            changes["many"] = self.expressions(path.many)
-        if path.many_array is not None:
-            changes["many_array"] = self.expressions(path.many_array)
-        if path.search:
-            changes["search"] = tuple([replace(item, operand=self.expressions(item.operand)) for item in path.search])
-        if path.arms:
-            changes["arms"] = tuple([self._planned_path(arm) for arm in path.arms])
-        for name in ("low", "high"):
-            bound = getattr(path, name)
-            if bound is not None:
-                changes[name] = replace(bound, value=self.expressions(bound.value))
-        return replace(path, **changes)
 
     def _best(self, scan: logical.Scan, conditions: Sequence[logical.Expression]) -> Candidate | None:
         rows = self.statistics.rows(scan.table)

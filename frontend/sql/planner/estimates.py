@@ -408,7 +408,7 @@ class Estimates(Shares):
                 for item in walk.walk_local(part):
                     if isinstance(item, walk.SUBQUERIES):
                         found = self.cost(item.plan)
-                        if not item.outer:
+                        if not walk.free_columns(item.plan):
                             once += found.total
                             continue
                         is_first = isinstance(item, logical.Exists)

@@ -479,6 +479,7 @@ def equalities(
             isinstance(condition, logical.Call)
             and is_plain_equality(condition)
             and hashable(condition.arguments[0].type)
+            and not walk.is_volatile(condition)
         ):
             first, second = condition.arguments
             used = references(first), references(second)

@@ -41,19 +41,19 @@ def _leakproof_functions() -> frozenset[int]:
 
 def is_leakproof(condition: logical.Expression) -> bool:
     """Whether the condition may be evaluated for rows that the statement must not see."""
-    for item in walk.walk(condition):
-        if isinstance(item, logical.Call):
-            compares = item.operator in COMPARISONS and all(
-                form_of(part.type) < oids.FIRST_USER_OID for part in item.arguments
-            )
-            if not (compares or item.proc_oid in _leakproof_functions()):
-                return False
-        elif isinstance(item, logical.Cast):
-            if not _is_leakproof_cast(item.path):
-                return False
-        elif not isinstance(item, _PLAIN):
-            return False
-    return True
+    return not any(map(may_leak, walk.walk(condition)))
+
+
+def may_leak(node: object) -> bool:
+    """Tell whether this very node can fail, or reveal its operands in another way than by its result."""
+    if isinstance(node, logical.Call):
+        compares = node.operator in COMPARISONS and all(
+            form_of(part.type) < oids.FIRST_USER_OID for part in node.arguments
+        )
+        return not (compares or node.proc_oid in _leakproof_functions())
+    if isinstance(node, logical.Cast):
+        return not _is_leakproof_cast(node.path)
+    return not isinstance(node, _PLAIN)
 
 
 def _is_leakproof_cast(path: CastPath) -> bool:

@@ -15,7 +15,11 @@ def never_null(plan: logical.Plan, column: int) -> bool:
         return found > 0 and (plan.table.columns[found - 1].not_null or found in plan.table.row_key)
     if isinstance(plan, logical.Project):
         computed = dict(zip([item.id for item in plan.columns], plan.expressions, strict=True)).get(column)
-        while isinstance(computed, logical.Cast) and computed.implicit:
+        while (
+            isinstance(computed, logical.Cast)
+            and computed.implicit
+            and not computed.path.implementation.may_return_null
+        ):
             computed = computed.operand
         if isinstance(computed, logical.Constant):
             return computed.value is not None

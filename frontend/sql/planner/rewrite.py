@@ -63,36 +63,14 @@ def _rewrite_subqueries(plan: logical.Plan) -> logical.Plan:
 
 
 def _simplify_node(plan: logical.Plan) -> logical.Plan:
-    changes: dict[str, object] = {}
-    for name in walk.child_fields(type(plan)):
-        value = getattr(plan, name)
-        if isinstance(value, logical.Plan) or (
-            isinstance(value, tuple) and value and isinstance(value[0], logical.Plan | logical.CteDefinition)
-        ):
-            continue
-        new = _simplify_tree(value)
-        if new is not value:
-            changes[name] = new
-    return replace(plan, **changes) if changes else plan  # type: ignore[arg-type]
+    return walk.map_children(plan, _simplify_tree)
 
 
 def _simplify_tree(node: object) -> object:
     """Bottom-up over one node's expressions, not into subquery plans."""
-    if isinstance(node, tuple):
-        items = [_simplify_tree(item) for item in node]
-        return node if all(new is old for new, old in zip(items, node, strict=True)) else tuple(items)
-    if isinstance(node, logical.Plan) or not isinstance(node, walk._WALKED):
+    if isinstance(node, logical.Plan | logical.Constant | logical.ColumnRef | logical.ParameterRef):
         return node
-    if isinstance(node, logical.Constant | logical.ColumnRef | logical.ParameterRef):
-        return node
-    changes: dict[str, object] = {}
-    for name in walk.child_fields(type(node)):
-        old = getattr(node, name)
-        new = _simplify_tree(old)
-        if new is not old:
-            changes[name] = new
-    if changes:
-        node = replace(node, **changes)  # type: ignore[arg-type]
+    node = walk.map_children(node, _simplify_tree)
     return simplify(node) if isinstance(node, logical.Expression) else node
 
 
@@ -318,9 +296,7 @@ def _inline_with(plan: logical.Plan) -> logical.Plan:
         uses = [
             item for item in walk.walk((tuple(ctes), body)) if isinstance(item, logical.CteScan) and item.cte == cte.id
         ]
-        simple = (
-            cte.recursive_step is None and not cte.modifies and not walk.is_volatile(cte.plan) and not _locks(cte.plan)
-        )
+        simple = cte.recursive_step is None and not cte.modifies and not walk.has_effects(cte.plan)
         if not uses and simple:
             continue
         wanted = cte.materialized is False or (cte.materialized is None and len(uses) == 1)
@@ -345,36 +321,11 @@ def _inline_with(plan: logical.Plan) -> logical.Plan:
             )
             return logical.Project(columns=node.columns, input=cte.plan, expressions=expressions)
 
-        body = _everywhere(body, inlined)
-        ctes = [
-            replace(
-                other,
-                plan=_everywhere(other.plan, inlined),
-                recursive_step=None if other.recursive_step is None else _everywhere(other.recursive_step, inlined),
-            )
-            for other in ctes
-        ]
+        others, body = walk.rewrite_plans((tuple(ctes), body), inlined, subqueries=True)
+        ctes = list(others)
     if not kept:
         return body
     return replace(plan, ctes=tuple(kept), body=body)
-
-
-def _locks(plan: logical.Plan) -> bool:
-    return any(isinstance(item, logical.LockRows) for item in walk.walk(plan))
-
-
-def _everywhere(plan: logical.Plan, function: object) -> logical.Plan:
-    """rewrite_plans, in subqueries of expressions too."""
-
-    def inner(expression: logical.Expression) -> logical.Expression | None:
-        if isinstance(expression, walk.SUBQUERIES):
-            changes: dict[str, object] = {"plan": _everywhere(expression.plan, function)}
-            if isinstance(expression, logical.QuantifiedSubquery):
-                changes["operands"] = walk.rewrite(expression.operands, inner)
-            return replace(expression, **changes)  # type: ignore[arg-type]
-        return None
-
-    return walk.rewrite_plans(walk.rewrite(plan, inner), function)  # type: ignore[arg-type]
 
 
 # ── pushing down ────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -384,11 +335,16 @@ def _movable(condition: logical.Expression) -> bool:
     return not walk.is_volatile(condition)
 
 
+def _evaluation_order(condition: logical.Expression) -> int:
+    """Put first the conditions that cannot fail, which may protect others (kind = 'n' AND value::int > 2), and subqueries last."""
+    return 2 if has_subquery(condition) else 0 if is_leakproof(condition) else 1
+
+
 def push(plan: logical.Plan, conditions: list[logical.Expression]) -> logical.Plan:
     """The plan under `conditions` (a conjunction over its columns and outer ones), each as deep as it may go."""
     if conditions:
         conditions = [condition for condition in conditions if condition != TRUE]
-        conditions.sort(key=has_subquery)  # what is cheap decides first
+        conditions.sort(key=_evaluation_order)
     if isinstance(plan, logical.Filter):
         return _push_filter(plan, conditions)
     if isinstance(plan, logical.Project):
@@ -399,7 +355,7 @@ def push(plan: logical.Plan, conditions: list[logical.Expression]) -> logical.Pl
         return _push_set_operation(plan, conditions)
     if isinstance(plan, logical.Aggregate):
         return _push_aggregate(plan, conditions)
-    if isinstance(plan, logical.Sort):
+    if isinstance(plan, logical.Sort | logical.LockRows):
         down, above = split(conditions, _movable)
         return filtered(replace(plan, input=push(plan.input, down)), above)
     if isinstance(plan, logical.Distinct):
@@ -549,10 +505,11 @@ def _push_join(plan: logical.Join, conditions: list[logical.Expression]) -> logi
     if not plan.lateral:
         for_right: list[logical.Expression] = []
         for_left: list[logical.Expression] = []
+        repeatable = [condition for condition in stay if _movable(condition)]
         if kind in ("inner", "left", "semi", "anti"):
-            for_right = [*_implied(to_left, stay, right_ids), *_sides_of_or(stay, plan.right)]
+            for_right = [*_implied(to_left, repeatable, right_ids), *_sides_of_or(repeatable, plan.right)]
         if kind in ("inner", "right", "semi"):
-            for_left = [*_implied(to_right, stay, left_ids), *_sides_of_or(stay, plan.left)]
+            for_left = [*_implied(to_right, repeatable, left_ids), *_sides_of_or(repeatable, plan.left)]
         to_left, to_right = [*to_left, *for_left], [*to_right, *for_right]
     left = push(plan.left, to_left)
     right = push(plan.right, to_right)

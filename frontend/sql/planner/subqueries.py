@@ -16,6 +16,7 @@ from frontend.sql.plan import logical, walk
 from frontend.sql.plan.walk import conjuncts
 from frontend.sql.planner.access import conjunction, filtered, has_subquery
 from frontend.sql.planner.nullability import never_null
+from frontend.types import oids
 
 _SUPPLIES_VALUES = (
     logical.CaseExpression, logical.DistinctTest, logical.InList, logical.NullIf, logical.Quantified, logical.RowComparison,
@@ -150,7 +151,10 @@ def _opened(source: logical.Plan, plan: logical.Plan) -> tuple[logical.Plan, lis
         if inner is None:
             return None
         right, conditions = inner
-        return filtered(right, down), [*correlated, *conditions]
+        if plan.security:  # the barrier stays, so the conditions that are taken out cannot come back below it
+            kept = conjunction(down) or logical.Constant(type=oids.BOOL, value=True)
+            return replace(plan, columns=right.columns, input=right, condition=kept), [*conditions, *correlated]
+        return filtered(right, down), [*conditions, *correlated]
     if isinstance(plan, logical.Join) and plan.kind == "inner" and not plan.lateral:
         left, right_side = _opened(source, plan.left), _opened(source, plan.right)
         if left is None or right_side is None:
@@ -169,6 +173,7 @@ def without_match(plan: logical.Join, conditions: Sequence[logical.Expression]) 
         if (
             isinstance(condition, logical.NullTest)
             and not condition.negated
+            and not condition.row  # a composite value whose fields are all NULL is NULL, too
             and isinstance(condition.operand, logical.ColumnRef)
             and condition.operand.id in right_ids
             and never_null(plan.right, condition.operand.id)

@@ -29,7 +29,6 @@ def check_expressions(node: object, available: frozenset[int]) -> None:
             assert item.id in available, f"column {item.id} is not available: {item}"
         if isinstance(item, SUBQUERIES):
             check_plan(item.plan, available)
-            assert item.outer <= available, f"outer {item.outer - available}"
 
 
 def check_plan(plan: logical.Plan, outer: frozenset[int]) -> None:
@@ -58,6 +57,7 @@ def check_plan(plan: logical.Plan, outer: frozenset[int]) -> None:
         for side in (plan.left, plan.right):
             assert [column.type for column in side.columns] == [column.type for column in plan.columns]
     elif isinstance(plan, logical.With):
+        outer |= {definition.id for definition in plan.ctes}
         for definition in plan.ctes:
             check_plan(definition.plan, outer)
             if definition.recursive_step is not None:

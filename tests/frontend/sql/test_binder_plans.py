@@ -158,7 +158,7 @@ def test_correlation_is_named() -> None:
     statement = bound("SELECT (SELECT sum(amount) FROM entry WHERE account = a.id) FROM account a")
     subquery = nodes(statement, logical.ScalarSubquery)[0]
     scan = next(item for item in nodes(statement, logical.Scan) if item.table.name == "account")
-    assert subquery.outer == {scan.columns[0].id}
+    assert free_columns(subquery.plan) == {scan.columns[0].id}
     assert free_columns(statement.plan) == frozenset()
 
 

@@ -1,0 +1,92 @@
+"""The rows of a WITH query, which any number of scans read, each at its own pace.
+
+As in PostgreSQL, the query runs once, and only as far as a scan asks: a LIMIT ends a recursion that has no end, and rows that
+are never fetched are not locked. Rows are kept for the other scans, on disk beyond `work_mem`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from itertools import islice
+from typing import Any
+
+from frontend.sql.executor.spilling import SpilledRows, count_of, spill_rows
+from frontend.sql.executor.state import ExecutionState
+
+_BATCH_ROWS = 512
+
+
+class CommonRows:
+    """One evaluation of a WITH query.
+
+    Args:
+        function: the query's generated function, which takes the state and `arguments`; None if the rows are complete.
+        account: number for `ExecutionState.keep`.
+        arguments: values of the outer columns that the query refers to.
+    """
+
+    __slots__ = ("_account", "_arguments", "_function", "_rows", "_source")
+
+    def __init__(self, function: Callable[..., Any] | None, account: int, *arguments: Any) -> None:
+        self._function = function
+        self._account = account
+        self._arguments = arguments
+        self._source: Iterator[Any] | None = None
+        self._rows: list[Any] = []
+
+    @staticmethod
+    def of(rows: list[Any]) -> CommonRows:
+        """Wrap rows that are complete: the work table of a recursive query."""
+        made = CommonRows(None, 0)
+        made._rows = rows
+        return made
+
+    def all(self, state: ExecutionState) -> list[Any]:
+        """Return all rows at once, in an inline plan."""
+        if self._function is not None:
+            self._rows, self._function = self._function(state, *self._arguments), None
+        return self._rows
+
+    def complete(self, state: ExecutionState) -> Iterator[Any]:
+        """Run the query to its end. Yields what a plan yields when it has no rows to give."""
+        while self._function is not None:
+            batch = yield from self._advance(state)
+            yield [] if type(batch) is list else batch
+
+    def batches(self, state: ExecutionState) -> Iterator[Any]:
+        """Yield all rows in lists, and between them the signals of the query, such as `Sleep`."""
+        place = 0
+        while True:
+            rows = self._rows
+            end = count_of(rows)
+            if place < end and self._function is None and not place:  # the usual case of all scans but the first
+                walker = iter(rows)
+                while batch := list(islice(walker, _BATCH_ROWS)):
+                    yield batch
+                return
+            if place < end:
+                end = min(end, place + _BATCH_ROWS)
+                yield [*rows.between(place, end)] if type(rows) is SpilledRows else rows[place:end]
+                place = end
+            elif self._function is None:
+                return
+            else:
+                made = yield from self._advance(state)
+                if type(made) is list:
+                    place += len(made)
+                yield made
+
+    def _advance(self, state: ExecutionState) -> Any:
+        """Keep and return the query's next batch, or return its next signal. This is a generator."""
+        assert self._function is not None
+        if self._source is None:
+            self._source = self._function(state, *self._arguments)
+        batch = next(self._source, None)
+        if batch is None:
+            self._function = self._source = None
+            return []
+        if type(batch) is list and batch:
+            self._rows += batch
+            if state.keep(self._account, len(self._rows), batch[-1]):
+                self._rows = yield from spill_rows(state, self._rows)
+        return batch

@@ -1,0 +1,111 @@
+"""What planning must preserve, checked for every plan when the node runs with `check_plans`, as it does in the tests.
+
+    outer references    every column is provided by something; only a LATERAL join's right side uses its left side;
+                        what is computed once for many outer rows refers to none of them
+    volatility          no call of a volatile function is copied, and none becomes a key of an index or a hash table
+    security barriers   nothing from outside a barrier that could reveal a row is evaluated before the barrier's conditions
+
+The checks compare the bound plan with the final one, so they hold for every rewrite without knowing any.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+
+from frontend.sql.plan import logical, walk
+from frontend.sql.plan.physical import AccessPath, HashJoin, HashLookup, NestedLoop
+from frontend.sql.planner.leakproof import may_leak
+
+
+def check(bound: logical.Plan, planned: logical.Plan) -> None:
+    """Raise AssertionError, which the client sees as XX000, if `planned` has lost a property of `bound`."""
+    _check_outer_references(bound, planned)
+    _check_volatility(bound, planned)
+    for node in walk.walk(bound):
+        if isinstance(node, logical.Filter) and node.security:
+            _check_barrier(node, planned)
+
+
+def _require(condition: object, message: str) -> None:
+    if not condition:
+        raise AssertionError(f"invalid plan: {message}")
+
+
+def _check_outer_references(bound: logical.Plan, planned: logical.Plan) -> None:
+    _require(walk.free_columns(planned) <= walk.free_columns(bound), "a column is used that nothing provides")
+    for node in walk.walk(planned):
+        _require(not isinstance(node, logical.Join), "a join was not planned")
+        if isinstance(node, HashJoin) or (isinstance(node, NestedLoop) and not node.lateral):
+            uses_left = walk.free_columns(node.right) & walk.produced_columns(node.left)
+            _require(not uses_left, "the right side of a join is computed once, but depends on the left side")
+        elif isinstance(node, HashLookup):
+            _require(not walk.free_columns(node.input), "a hash table is built once, but depends on an outer row")
+        elif isinstance(node, logical.With):
+            changing = {cte.id for cte in node.ctes if walk.free_columns(cte)}
+            scans = [item for item in walk.walk(node) if isinstance(item, logical.CteScan) and item.cte in changing]
+            _require(all(scan.version for scan in scans), "a correlated WITH query is taken for constant")
+
+
+def _origin(expression: logical.Expression) -> tuple[object, ...]:
+    """Identify an operation of the statement's text, whatever a rewrite has done to its operands."""
+    return type(expression), expression.type, expression.position, getattr(expression, "signature", "")
+
+
+def _check_volatility(bound: logical.Plan, planned: logical.Plan) -> None:
+    before, after = (Counter(map(_origin, filter(walk.is_volatile_call, walk.walk(plan)))) for plan in (bound, planned))
+    _require(after <= before, "a call of a volatile function was copied")
+    for node in walk.walk(planned):
+        keys: object = ()
+        if isinstance(node, HashLookup):
+            keys = node.keys, node.values
+        elif isinstance(node, AccessPath):
+            keys = node.expressions
+        _require(not any(map(walk.is_volatile_call, walk.walk_local(keys))), "a volatile value is used as a key")
+
+
+def _evaluated(plan: logical.Plan) -> Iterator[logical.Expression]:
+    """Yield the conditions and other expressions of a plan in the order in which a row meets them."""
+    for source in walk.inputs_of(plan):
+        yield from _evaluated(source)
+    answered = plan.path.conditions if isinstance(plan, logical.Scan) and isinstance(plan.path, AccessPath) else ()
+    yield from (part for part in answered if not any(map(may_leak, walk.walk(part))))
+    for expression in walk.expressions_of(plan):
+        for part in walk.conjuncts(expression):
+            for item in walk.walk_local(part):
+                if isinstance(item, walk.SUBQUERIES):
+                    yield from _evaluated(item.plan)
+            yield part
+
+
+def _check_barrier(barrier: logical.Filter, planned: logical.Plan) -> None:
+    inside = list(walk.walk(barrier))
+    own = {_origin(item) for item in inside if isinstance(item, logical.Expression)}
+    hidden = _provided(barrier.input)
+    filters = [item for item in _levels(barrier) if isinstance(item, logical.Filter)]
+    guards = [part for item in filters for part in walk.conjuncts(item.condition)]
+    order = list(_evaluated(planned))
+    last = max([_place(guard, order) for guard in guards], default=0)
+    for expression in order[:last]:
+        for item in walk.walk_local(expression):
+            leaks = may_leak(item) and _origin(item) not in own and not isinstance(item, walk.SUBQUERIES)
+            _require(not (leaks and walk.free_columns(item) & hidden), "a condition has passed a security barrier")
+
+
+def _levels(plan: logical.Plan) -> Iterator[logical.Plan]:
+    yield plan
+    for source in walk.inputs_of(plan):
+        yield from _levels(source)
+
+
+def _provided(node: object) -> set[int]:
+    return {column.id for item in walk.walk(node) if isinstance(item, logical.Plan) for column in item.columns}
+
+
+def _place(guard: logical.Expression, order: list[logical.Expression]) -> int:
+    """Return where a condition of a barrier is evaluated; 0 if planning has changed it beyond recognition."""
+    inner = _provided(guard)  # a subquery changes its form, but keeps its column ids
+    for place, expression in enumerate(order):
+        if expression == guard or (inner and walk.free_columns(expression) & inner):
+            return place if walk.free_columns(guard) or inner else 0
+    return 0
