@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any
 
 from storage.columns import ColumnScan, RowScan
 from storage.keys import TEMPORARY_KEYS
+from storage.optimizations import ENABLED
 from storage.spilled import MergedScan, SpilledWrites, Write
 from storage.temporary import AnyScan, AnyStore
 
@@ -94,7 +95,7 @@ class Reader:
 
     def count_rows(self, storage: int) -> int | None:
         """Return the number of rows of a table, or None if they have to be read to know it."""
-        if self.has_writes or self.serializable:
+        if self.has_writes or self.serializable or not ENABLED.row_counts:
             return None
         return self.store.count_rows(storage, self.snapshot)
 
