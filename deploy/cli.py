@@ -62,6 +62,7 @@ def start(config_file: Path | None, **flags: Any) -> None:
         raise click.ClickException(str(error)) from error
     logs.configure(config.log_level, config.log_format, audits=config.audit_log)
     optimizations.turn_off(config.optimizations_off)
+    optimizations.check_plans = config.check_plans
     faulthandler.enable()  # a fault in C code says where it was
     stacks.offer()
     _check_libraries()

@@ -109,6 +109,8 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
             at once, for tests.
         optimizations_off: names of optimizations that this node does not use, or `all` (optimizations.md). For diagnosis
             and tests: results stay the same, and statements may become far slower.
+        check_plans: debug mode in which a plan that has lost an outer reference, copied a volatile call or moved a condition
+            past a security barrier is an internal error. It makes planning slower.
         busy_poll_us: how long the node looks for a client's next message before it sleeps; 0 sleeps at once.
         journal_segment_bytes: size of a file of the Raft log, which is compacted beyond two of them; files of the event log are
             twice as large. Space is taken file by file, so small ones suit small disks.
@@ -177,6 +179,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     copy_bytes_max: Annotated[int, Meta(ge=16 << 20)] = 1 << 30
     slice_ms_max: Annotated[float, Meta(ge=0, le=1000)] = 12.0
     optimizations_off: tuple[str, ...] = ()
+    check_plans: bool = False
     busy_poll_us: Annotated[int, Meta(ge=0, le=10_000)] = 50
     journal_segment_bytes: Annotated[int, Meta(ge=64 << 10, le=1 << 30)] = 32 << 20
     journal_compressed: bool = True

@@ -201,6 +201,9 @@ class Switches:
 ENABLED = Switches()
 """The switches of this process. Test an attribute where the optimization is chosen; do not copy it at import time."""
 
+check_plans = False
+"""Debug mode: check every plan for the properties that optimizations must preserve (`frontend.sql.planner.invariants`)."""
+
 NAMES = tuple(field.name for field in fields(Switches))
 
 

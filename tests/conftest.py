@@ -12,8 +12,11 @@ from collections.abc import Generator, Iterator
 import pytest
 from hypothesis import HealthCheck, settings
 
+from storage import optimizations
 from tests.oracle import Oracle
 from tests.server import Server
+
+optimizations.check_plans = True
 
 # How fast examples are made is the machine's matter.
 settings.register_profile("any machine", deadline=None, suppress_health_check=[HealthCheck.too_slow])

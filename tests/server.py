@@ -86,6 +86,8 @@ class Server:
         """Start (again); returns when the node is ready."""
         began = time.perf_counter()
         settings = {f"BOREAL_{name.upper()}": value for name, value in self.settings.items()}
+        if self.checkout == Path(__file__).parent.parent:  # an older build may not know the setting
+            settings.setdefault("BOREAL_CHECK_PLANS", "true")
         self.directory.mkdir(parents=True, exist_ok=True)
         with self.log.open("ab") as log:
             self.process = subprocess.Popen(
