@@ -84,6 +84,8 @@ class Switches:
         bulk_inserts: INSERT and COPY store rows in batches. No ON CONFLICT or RETURNING needs single rows.
         bulk_foreign_keys: a bulk insert checks each distinct foreign key value once. The constraint is validated and
             MATCH SIMPLE, and equal values have equal keys.
+        bulk_unique_checks: one scan shows that a batch's keys are not stored. The snapshot has no key from the smallest
+            of them to the end of the index; the write buffer is still checked for each key.
         narrow_updates: UPDATE skips constraints and indexes. They are immutable and use no assigned column; the
             constraints are validated.
         write_only_buffers: COPY and index builds pack their writes at once. The transaction ends with the statement,
@@ -173,6 +175,7 @@ class Switches:
     # Writes
     bulk_inserts: bool = True
     bulk_foreign_keys: bool = True
+    bulk_unique_checks: bool = True
     narrow_updates: bool = True
     write_only_buffers: bool = True
     clustered_keys: bool = True

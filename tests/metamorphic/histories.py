@@ -146,7 +146,8 @@ class Histories(Queries):
             return
         self._observe()
         self.work = 1.0
-        in_block, table = status == TransactionStatus.INTRANS, self.pick(*TABLES)
+        in_block = status == TransactionStatus.INTRANS
+        table = self.random.choices(TABLES, [1 if self._sizes[each] < 100 else 0.4 for each in TABLES])[0]
         if not in_block:
             self._savepoints.clear()
         steps: Sequence[Step] = self.weighted(
@@ -165,7 +166,9 @@ class Histories(Queries):
             (4 * in_block, lambda: [self._end_block(commits=0.7)]),
         )
         yield from steps
-        if self._oracle.status != TransactionStatus.INERROR and self.chance(0.15):
+        # Later statements could overwrite a wrong row before the end.
+        has_written = any(step.many_rows for step in steps) and self._oracle.status != TransactionStatus.INERROR
+        if has_written and self.chance(1 if self._sizes[table] < 100 else 0.3):
             yield Step(f"select * from {table}")
 
     # ── relations ──────────────────────────────────────────────────────────────────────────────────────────────────
@@ -296,8 +299,13 @@ class Histories(Queries):
             return Step(sql, many_rows=True)
         columns = dict.fromkeys([first, *self.random.sample(_PLAIN_COLUMNS, self.pick(0, 1))])
         values = {column.sql: self._new_value(scope, column) for column in columns}
-        changed = Column(f"r.{first.sql}", first.kind) if self.chance(0.6) else None
-        where = f" where {self.condition(scope, self.pick(0, 0, 1, 2), changed)}" if self.chance(0.75) else ""
+        changed = Column(f"r.{first.sql}", first.kind)
+        where = self.weighted(
+            (3, lambda: ""),
+            (3, lambda: f" where {self.lookup(scope, changed)}"),
+            (2, lambda: f" where {self.condition(scope, 1, changed)}"),
+            (2, lambda: f" where {self.condition(scope)}"),
+        )
         assignments = ", ".join(f"{name} = {value}" for name, value in values.items())
         step = Step(f"update {target} as r set {assignments}{where}{returning}", many_rows=True)
         if first.sql not in KEY_COLUMNS:

@@ -231,7 +231,7 @@ class Queries:
 
         def body(inner: Scope) -> str:
             if self.chance(0.2):
-                return f"select * from ({self._select(inner, [kind])}) as {self.name('q')} {self.order(1)} limit 1"
+                return f"select c0 from ({self._select(inner, [kind])}) as q {self.order(1)} limit 1"
             source, inner = self._source(inner)
             if self.chance(0.25):
                 return f"select {self.expression(inner, kind, 1)} {source} {self.order(1)} limit 1"
@@ -256,6 +256,19 @@ class Queries:
         )
         return f"⟦{sql}¦true⟧"
 
+    def lookup(self, scope: Scope, column: Column) -> str:
+        """Return an equality that an index on the column can answer: with a value, several values or a subquery."""
+        left, kind = column
+        values = [self.value(kind) for _ in range(self.pick(2, 3, 4, 7))]
+        sql = self.weighted(
+            (1, lambda: f"{left} = {values[0]}"),
+            (2, lambda: f"{left} in ({', '.join(values)})"),
+            (1, lambda: "(" + " or ".join(f"{left} = {value}" for value in values) + ")"),
+            (1, lambda: f"{left} = any (array[{', '.join(values)}])"),
+            (5 * scope.may_nest, lambda: f"{left} = {self.scalar(scope, kind)}"),
+        )
+        return f"⟦{sql}¦true⟧"
+
     def _predicate(self, scope: Scope, column: Column) -> str:
         left, kind = column
         operator, negation = self.pick(*_COMPARISONS), self.pick("", "", "", "not ")
@@ -263,9 +276,6 @@ class Queries:
 
         def value() -> str:
             return self.value(self.pick("date", "timestamp") if kind in ("date", "timestamp") else kind)
-
-        def values() -> list[str]:
-            return [self.value(kind) for _ in range(self.pick(2, 3, 4, 7))]
 
         def row(compare: Callable[[Column], str]) -> str:
             other = self.column(scope.local)
@@ -277,9 +287,7 @@ class Queries:
         return self.weighted(
             (4, lambda: f"{left} {operator} {value()}"),
             (1, lambda: f"{left} {negation}between {value()} and {value()}"),
-            (3, lambda: f"{left} {negation}in ({', '.join(values())})"),
-            (1, lambda: "(" + " or ".join(f"{left} = {each}" for each in values()) + ")"),
-            (0.7, lambda: f"{left} = any (array[{', '.join(values())}])"),
+            (4, lambda: f"{negation}({self.lookup(scope, column)})"),
             (0.7, lambda: "({1} is null or {0} = {1})".format(left, self.value(kind, 0.5))),
             (1, lambda: f"{left} is {self.pick('', 'not ')}null"),
             (0.3, lambda: f"{left} is {negation}distinct from {self.operand(scope, kind)}"),
@@ -289,7 +297,7 @@ class Queries:
             (kind == "text", lambda: f"lower({left}) = {value()}"),
             (kind == "timestamp", lambda: f"{left} {operator} {value()}::timestamptz - interval '1 day'"),
             (0.5 * bool(arrays), lambda: f"{arrays[0].sql} {self.pick('@>', '&&', '<@')} {self.constant('array')}"),
-            (4 * nests, lambda: f"{left} {self.pick('=', operator)} {self.scalar(scope, kind)}"),
+            (2 * nests, lambda: f"{left} {operator} {self.scalar(scope, kind)}"),
             (1.5 * nests, lambda: f"{left} {negation}in {subquery(kind)}"),
             (0.3 * nests, lambda: row(lambda other: f"{negation}in {subquery(kind, other.kind)}")),
             (0.5 * nests, lambda: f"{left} {operator} {self.pick('any', 'all')} {subquery(kind)}"),
@@ -307,9 +315,11 @@ class Queries:
     def where(self, scope: Scope) -> str:
         """Return a WHERE clause, mostly correlated in a subquery; or nothing."""
         parts = []
-        if scope.outer and self.chance(0.4 if scope.ctes else 0.65):
+        if scope.outer and self.chance(0.3 if scope.ctes else 0.6):
             parts.append(f"⟦{self._link(scope.local, scope.outer, ('=', '=', *_COMPARISONS))}¦true⟧")
-        if self.chance(0.35 if parts else 0.65):
+        if self.chance(0.1 if parts else 0.35):
+            parts.append(self.lookup(scope, self.column(scope.local)))
+        if self.chance(0.2 if parts else 0.55):
             parts.append(self.condition(scope, self.pick(0, 0, 1, 2)))
         return f" where {' and '.join(parts)}" if parts else ""
 
@@ -377,8 +387,9 @@ class Queries:
         return f"{self.order(width)} limit {self.value('small')}{offset}"
 
     def _select(self, scope: Scope, kinds: Sequence[str]) -> str:
-        """Return a SELECT without WITH and ORDER BY, or one in parentheses."""
+        """Return a SELECT without WITH and ORDER BY."""
         source, inner = self._source(scope)
+        names = ", ".join(column.sql for column in output_columns(kinds))
 
         def plain() -> str:
             return _select_list([self.expression(inner, kind) for kind in kinds])
@@ -402,7 +413,12 @@ class Queries:
         return self.weighted(
             (8, lambda: f"select {plain()} {source}"),
             (1, lambda: f"select distinct {plain()} {source}"),
-            (0.7, lambda: f"(select * from (select distinct on (1) {plain()} {source} {self.order(len(kinds))}) as d)"),
+            (
+                0.7,
+                lambda: (
+                    f"select {names} from (select distinct on (1) {plain()} {source} {self.order(len(kinds))}) as q"
+                ),
+            ),
             (1.5, lambda: f"select {_select_list([self.aggregate(inner, kind) for kind in kinds])} {source}"),
             (2, grouped),
             (1, windowed),
@@ -444,7 +460,7 @@ class Queries:
                 relation = Relation(name, output_columns(own), work)
             definitions.append(definition)
             scope = replace(scope, ctes=(*scope.ctes, relation))
-        if self.chance(0.3):
+        if self.chance(0.4):
             main = f"select {_select_list([self.scalar(scope, kind) for kind in kinds])}"
         else:
             main = body(scope)

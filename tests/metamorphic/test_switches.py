@@ -95,6 +95,7 @@ WITNESSES = {
         "alter table c add foreign key (b) references t",
         "insert into c select i, 1, 1 from generate_series(2001, 2010) i",
     ),
+    "bulk_unique_checks": ("not Transaction.find", "insert into c select i from generate_series(2001, 2010) i"),
     "narrow_updates": ("not old_suffix = key", "update c set b = 0 where id = 1"),
     "write_only_buffers": ("UnreadWrites.add", "create index on c (b)"),
     "clustered_keys": ("not row_finder", "truncate c", "select b from c where id = 1"),

@@ -767,7 +767,7 @@ class _DuplicateCheck:
 
     def __init__(self, transaction: Transaction, end: bytes) -> None:
         self._transaction = transaction
-        self._scans_left = _FREE_SCANS_MAX
+        self._scans_left = _FREE_SCANS_MAX if ENABLED.bulk_unique_checks else 0
         self.free = end
 
     def finds(self, key: bytes) -> bool:
