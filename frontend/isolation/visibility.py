@@ -16,9 +16,9 @@ HOT PATH: each UPDATE and DELETE opens a view. Guarded by tests/frontend/bench_s
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, MutableMapping, Sequence
 from itertools import chain, islice
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from storage.columns import ColumnScan, RowScan
 from storage.keys import TEMPORARY_KEYS
@@ -26,8 +26,19 @@ from storage.optimizations import ENABLED
 from storage.spilled import MergedScan, SpilledWrites, Write
 from storage.temporary import AnyScan, AnyStore
 
-if TYPE_CHECKING:
-    from frontend.isolation.transaction import Transaction
+
+class Source(Protocol):
+    """What a view needs of its `frontend.isolation.transaction.Transaction`."""
+
+    serializable: bool
+    snapshot: int
+    store: AnyStore
+    writes: MutableMapping[bytes, Write]
+
+    def note_read(self, key: bytes) -> None: ...
+    def note_range(self, low: bytes, high: bytes) -> None: ...
+    def may_have_written(self, low: bytes, high: bytes) -> bool: ...
+    def written_keys(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[bytes]: ...
 
 
 class Reader:
@@ -117,7 +128,7 @@ class StatementView(Reader):
 
     __slots__ = ("__weakref__", "_buffer", "_replaced", "_spilled_count", "transaction")
 
-    def __init__(self, transaction: Transaction) -> None:
+    def __init__(self, transaction: Source) -> None:
         self.transaction = transaction
         self.store = transaction.store
         self.snapshot = transaction.snapshot

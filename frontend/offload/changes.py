@@ -2,12 +2,13 @@
 
     copy   before = Before(session)      right after the fork, so that both sides agree on it
            …the statement…
+           before.reads()                what was read since; also if the statement fails, since its error reveals what it read
            before.claims()               what was claimed since, in packets
            before.writes()               what was written since, in packets
            before.rest(session)          everything else: it is small
     node   Claims.take_again, Transaction.take_writes, Rest.take        the session is as if the statement had run here
 
-A statement that fails sends nothing of this: its transaction is rolled back, or goes back to a savepoint, and what happened up to
+A statement that fails sends only its reads: its transaction is rolled back, or goes back to a savepoint, and what happened up to
 the fork is known here. One that has met another transaction's claim, and will run again, keeps what it has claimed. Settings and sequences are the node's
 all the time (`inside.py` asks for them).
 
@@ -36,16 +37,12 @@ _WRITE_BYTES = 200
 _PLAIN = ("snapshot", "bytes", "_txid", "dependencies", "catalog_changes", "told")
 """Attributes of a transaction that are small, and sent as they are."""
 
-_READ = ("reads", "ranges")
-"""Lists that begin anew in the copy, which may put together what is in them."""
-
 
 class Rest(NamedTuple):
     """What has changed, apart from writes.
 
     Attributes:
         plain: of the transaction, by attribute; None where there is none.
-        read: what it has read, by attribute.
         locks: taken or changed.
         deferred: new checks for COMMIT.
         times: the statement's and the transaction's now(), once asked for.
@@ -54,7 +51,6 @@ class Rest(NamedTuple):
     """
 
     plain: dict[str, Any] | None
-    read: dict[str, list[Any]]
     locks: dict[bytes, int]
     deferred: list[Any]
     times: tuple[int, int]
@@ -69,8 +65,6 @@ class Rest(NamedTuple):
                 transaction.dependencies.setdefault(oid, version)
             for name, value in self.plain.items():
                 setattr(transaction, name, value)
-            for name, read in self.read.items():
-                getattr(transaction, name).extend(read)
             transaction.locks.update(self.locks)
         session.block.deferred.extend(self.deferred)
         session.context.times = self.times
@@ -103,8 +97,8 @@ class Before:
             # The last one may have been noted, and not yet claimed: `Transaction.put` may be left in between.
             self._claimed_count = max(len(transaction.claimed) - 1, 0)
             self._undo_count = len(transaction._undo or ())
-            for name in _READ:
-                getattr(transaction, name).clear()
+            transaction.reads.clear()  # the node keeps them, and the worker may merge what is in these lists
+            transaction.ranges.clear()
 
     def writes_too_much(self) -> bool:
         """Whether the statement has written more rows since than a transaction keeps in memory, and can still run again. A few large values stay
@@ -115,6 +109,13 @@ class Before:
         count = len(in_memory(transaction.writes)) - len(self._writes)
         size = transaction.bytes - self._bytes + count * _WRITE_BYTES
         return count > PACKET_WRITES and size > transaction.overflow.memory_bytes_max
+
+    def reads(self) -> tuple[list[bytes], list[tuple[bytes, bytes]]] | None:
+        """Return the keys and key ranges that were added to the read set since the fork, or None if there are none."""
+        transaction = self._transaction
+        if transaction is None or not (transaction.reads or transaction.ranges):
+            return None
+        return transaction.reads, transaction.ranges
 
     def claims(self) -> Iterator[list[tuple[Claimed, int]]]:
         """What was claimed since, in order and in pieces, with the strengths of now."""
@@ -151,7 +152,6 @@ class Before:
         before, now = self._temporary, _temporary(session)
         return Rest(
             None if transaction is None else {name: getattr(transaction, name) for name in _PLAIN},
-            {} if transaction is None else {name: getattr(transaction, name) for name in _READ},
             {} if transaction is None else _changed(self._locks, transaction.locks),
             session.block.deferred[self._deferred_count :],
             context.times,

@@ -334,6 +334,10 @@ class Copy:
                 transaction = session.block.transaction
                 if kind == packets.QUESTION:
                     yield from self._answer(*value)
+                elif kind == packets.READS:
+                    assert transaction is not None
+                    transaction.reads += value[0]
+                    transaction.ranges += value[1]
                 elif kind == packets.CLAIMS:
                     assert transaction is not None
                     assert transaction.claims is not None

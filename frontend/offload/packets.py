@@ -26,7 +26,7 @@ from frontend.errors import SqlError
 PACKET_BYTES: Final = 64 << 10
 """The longest packet, its first byte (the kind) included."""
 
-OUTPUT, QUESTION, ANSWER, CLAIMS, WRITES, RESULT, FAILURE, PART, ALIVE = b"o?!cwrf+a"
+OUTPUT, QUESTION, ANSWER, CLAIMS, READS, WRITES, RESULT, FAILURE, PART, ALIVE = b"o?!cswrf+a"
 
 _PART = bytes((PART,))
 _SIZE = PACKET_BYTES - 1

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import struct
 import tempfile
+import tracemalloc
 from collections.abc import Iterator
 from itertools import count
 from pathlib import Path
@@ -353,3 +354,25 @@ def test_large_writes_are_let_go_in_pieces(store: VersionedStore) -> None:
             assert holder or len(set(seen)) > 10
 
     asyncio.run(work())
+
+
+def test_work_does_not_grow_with_the_write_buffer(store: VersionedStore) -> None:
+    """Savepoint, write, rollback, view and short scan allocate as little with 50,000 buffered rows as a few rows need."""
+    transaction = begin(store)
+    transaction.put_new({b"m%06d" % number: (b"x", INSERT) for number in range(50_000)})
+    assert len(transaction.scan(b"m", b"n").fetch(3)) == 3  # the first scan sorts the keys
+    tracemalloc.start()
+    try:
+        for _ in range(5):
+            mark = transaction.mark()
+            view = transaction.view()
+            transaction.put(b"m000001", b"", DELETE)
+            transaction.put(b"m0000015", b"y", INSERT)
+            assert [key for key, _ in view.scan(b"m", b"n").fetch(3)] == [b"m000000", b"m000001"]
+            del view
+            transaction.rollback_to(mark)
+            assert [key for key, _ in transaction.scan(b"m", b"n").fetch(3)] == [b"m000000", b"m000001", b"m000002"]
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < 50_000  # one list of all keys takes 400,000

@@ -1,0 +1,85 @@
+"""The traversal of plans misses no field, and the debug mode notices a rewrite that loses a property.
+
+Method: node classes are compared with their annotations; good plans are broken by hand, as a faulty rewrite would.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import re
+from dataclasses import replace
+
+import pytest
+
+from frontend.sql.plan import logical, physical, walk
+from frontend.sql.plan.dataclass import NODE_CLASSES
+from frontend.sql.planner import invariants
+from frontend.sql.planner.choices import plan
+from tests.frontend.sql.test_binder_plans import CATALOG
+from tests.frontend.sql.test_binder_plans import bound as bind_text
+
+
+def plans(sql: str) -> tuple[logical.Plan, logical.Plan]:
+    """Return the bound plan and the final one."""
+    statement = bind_text(sql)
+    return statement.plan, plan(statement, CATALOG).plan
+
+
+def test_every_field_that_can_hold_a_node_is_traversed() -> None:
+    names = {kind.__name__ for kind in NODE_CLASSES} - {"Column"} | {"Any"}
+    skipped = {
+        (kind, field.name)
+        for kind in NODE_CLASSES
+        for field in dataclasses.fields(kind)
+        if names.intersection(re.findall(r"\w+", str(field.type))) and field.name not in walk.child_fields(kind)
+    }
+    describing = {(physical.AccessPath, "conditions"), (physical.ColumnCondition, "condition")}
+    assert skipped == {(logical.Constant, "value"), *describing}
+
+
+def test_a_subquery_in_an_index_key_is_found() -> None:
+    _, planned = plans("SELECT owner FROM account WHERE id = (SELECT max(cents)::int FROM account)")
+    assert not any(isinstance(item, logical.Filter) for item in walk.walk(planned))
+    assert sum(isinstance(item, logical.Scan) for item in walk.walk(planned)) == 2
+
+
+def test_a_lateral_join_that_is_computed_once_is_noticed() -> None:
+    bound, planned = plans("SELECT * FROM account a, LATERAL generate_series(1, a.id)")
+    broken = walk.rewrite_plans(
+        planned, lambda node: replace(node, lateral=False) if isinstance(node, physical.NestedLoop) else node
+    )
+    with pytest.raises(AssertionError, match="depends on the left side"):
+        invariants.check(bound, broken)
+
+
+def test_a_correlated_with_query_that_is_taken_for_constant_is_noticed() -> None:
+    bound, planned = plans("SELECT (WITH w AS MATERIALIZED (SELECT a.id) SELECT (SELECT id FROM w)) FROM account a")
+    broken = walk.rewrite_plans(
+        planned,
+        lambda node: replace(node, version=None) if isinstance(node, logical.CteScan) else node,
+        subqueries=True,
+    )
+    with pytest.raises(AssertionError, match="taken for constant"):
+        invariants.check(bound, broken)
+
+
+def test_a_copied_volatile_call_is_noticed() -> None:
+    bound, planned = plans("SELECT id FROM account WHERE random() < 0.5")
+    broken = walk.rewrite_plans(
+        planned, lambda node: replace(node, input=node) if isinstance(node, logical.Filter) else node
+    )
+    with pytest.raises(AssertionError, match="was copied"):
+        invariants.check(bound, broken)
+
+
+@pytest.mark.parametrize("guard", ["cents > 0", "cents + 0 > (SELECT min(cents) FROM account)"])
+def test_a_condition_below_a_security_barrier_is_noticed(guard: str) -> None:
+    bound, _ = plans(f"SELECT * FROM (SELECT owner FROM account WHERE {guard}) v WHERE owner::int = 7")
+    user, view = [item for item in walk.walk(bound, walk.SUBQUERIES) if isinstance(item, logical.Filter)]
+    secured = walk.rewrite_plans(bound, lambda node: replace(node, security=True) if node is view else node)
+    invariants.check(secured, secured)
+    (project,) = [item for item in walk.walk(user.input, logical.Filter) if isinstance(item, logical.Project)]
+    pushed = walk.substitute(user.condition, {project.columns[0].id: project.expressions[0]})
+    below = replace(view, input=logical.Filter(columns=view.columns, input=view.input, condition=pushed))
+    with pytest.raises(AssertionError, match="passed a security barrier"):
+        invariants.check(secured, walk.rewrite_plans(bound, lambda node: below if node is view else node))
