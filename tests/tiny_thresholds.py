@@ -20,7 +20,7 @@ CONSTANTS: dict[str, dict[str, float]] = {
     "frontend.isolation.transaction": {"UNDONE_AT_ONCE": 7},
     "frontend.isolation.unread": {"PIECE_WRITES": 50},
     "frontend.offload.changes": {"PACKET_WRITES": 7},
-    "frontend.offload.inside": {"NICE": 0},  # most statements are forked, and would starve on a busy machine
+    "frontend.offload.copies": {"NICENESS": 0},  # most statements are forked, and would starve on a busy machine
     "frontend.session.copying": {"ROWS_PER_YIELD": 5, "ROWS_AT_ONCE": 3},
     "frontend.session.portals": {"LITTLE_BYTES": 0, "PIECE_ROWS": 7},
     "frontend.sql.compiler.aggregates": {"GROUPS_GIVEN": 2},

@@ -6,6 +6,7 @@ a random mix), runs each history on each in a schema of its own, and ends with `
 
 from __future__ import annotations
 
+import re
 import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
@@ -17,7 +18,7 @@ from random import Random
 import psycopg
 
 from storage.optimizations import NAMES
-from tests.metamorphic.histories import Histories
+from tests.metamorphic.histories import TABLES, Histories
 from tests.metamorphic.steps import ROLE, Outcome, Session, Step
 from tests.server import Server
 
@@ -174,7 +175,11 @@ class Run:
                 accept(steps[:start] + steps[end:])
                 end = min(start, len(difference.steps) - 1)
 
-        for length in (32, 8, 3, 1):
+        # Most steps are queries, or are about other tables; removing those first makes every later attempt cheaper.
+        for pattern in (r"^(select|with (?!written))", *[rf"\b{table}\b" for table in TABLES], r"^insert", r"^update"):
+            *before, last = difference.steps
+            accept([step for step in before if not re.search(pattern, step.template)] + [last])
+        for length in (16, 4, 1):
             remove_steps(length)
         for place in reversed(range(len(difference.steps))):
             tried = 0
