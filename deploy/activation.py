@@ -12,6 +12,8 @@ import signal
 import socket
 from collections.abc import Callable
 
+from frontend.wire.listener import Listener
+
 _FIRST = 3
 """The descriptor of the first socket that systemd passes."""
 LOOKS = 4
@@ -25,10 +27,17 @@ def passed_socket() -> socket.socket | None:
     return socket.socket(fileno=_FIRST) if is_ours and count else None
 
 
-async def end_when_idle(idle_seconds: float, client_count: Callable[[], int]) -> None:
-    """Ask this process to end, as anybody would, when it has had no client for so long."""
-    looks = 0
+async def end_when_idle(idle_seconds: float, listener: Listener, stream_count: Callable[[], int]) -> None:
+    """Send this process SIGTERM once it has had no client for `idle_seconds`.
+
+    Connections that are still logging in, those that came and went between two looks, and HTTP streams are clients.
+    """
+    looks, accepted_count = 0, 0
     while looks < LOOKS:
         await asyncio.sleep(idle_seconds / LOOKS)
-        looks = 0 if client_count() else looks + 1
+        pending = listener.strangers
+        is_used = listener.connections or len(pending) or pending.entered_count != accepted_count or stream_count()
+        looks, accepted_count = 0 if is_used else looks + 1, pending.entered_count
+    # Before the signal is handled: the next client then waits in systemd's queue instead of being refused.
+    listener.stop_listening()
     os.kill(os.getpid(), signal.SIGTERM)

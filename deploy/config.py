@@ -311,6 +311,10 @@ def _check_together(config: Config) -> None:
             f"journal_retention_hours {config.journal_retention_hours:g} is less than retention_hours {config.retention_hours:g}"
             f"{'' if config.retention_hours else ' (for ever)'}: the past of the tables is made of the journal"
         )
+    if config.election_ms <= 3 * config.heartbeat_ms:
+        raise ConfigError(
+            f"election_ms {config.election_ms} must be more than three times heartbeat_ms {config.heartbeat_ms}"
+        )
     if set(config.roles) not in _ROLES:
         raise ConfigError(
             "roles: all of journal, storage and frontend; or journal alone (a witness); or storage and frontend (a "
@@ -321,10 +325,6 @@ def _check_together(config: Config) -> None:
         return
     _check_members(config)
     _check_peer_tls(config)
-    if config.election_ms < 3 * config.heartbeat_ms:
-        raise ConfigError(
-            f"election_ms {config.election_ms} is less than three times heartbeat_ms {config.heartbeat_ms}"
-        )
     if config.leader_preferred and config.leader_preferred not in {member.name for member in config.members}:
         raise ConfigError(f"leader_preferred: members has no {config.leader_preferred}")
 

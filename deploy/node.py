@@ -431,7 +431,7 @@ class Node:
             )
         await self._listen_locally(self.listener)
         if config.idle_exit_seconds:
-            self._spawn(end_when_idle(config.idle_exit_seconds, lambda: len(gateway.sessions)))
+            self._spawn(end_when_idle(config.idle_exit_seconds, self.listener, lambda: len(self._logged_in())))
 
     async def _listen_locally(self, listener: Listener) -> None:
         """The Unix socket. In the data directory it is the way in for whoever holds the data, so it must not keep a node from starting."""

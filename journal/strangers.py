@@ -40,6 +40,7 @@ class Strangers:
         self.count_max = count_max
         self.address_count_max = address_count_max
         self.seconds_max = seconds_max
+        self.entered_count = 0
         self._loop = asyncio.get_running_loop()
         self._network_of: dict[Stranger, str] = {}
         # By network; within one, the longest silent first: when each was last heard of.
@@ -51,6 +52,7 @@ class Strangers:
 
     def enter(self, stranger: Stranger, address: str | None) -> None:
         """A connection was accepted. `address`: numeric; None for a Unix socket."""
+        self.entered_count += 1
         if len(self._network_of) >= self.count_max:
             self.displace()
         network = network_of(address)

@@ -108,7 +108,7 @@ class Listener:
         """
         self.draining = True
         if self._shares_port:
-            self._stop_listening()
+            self.stop_listening()
         for connection in list(self.connections):
             connection.drain()
         interrupted = 0
@@ -124,10 +124,11 @@ class Listener:
                     await asyncio.wait_for(self._all_left.wait(), self.limits.close_seconds_max + 1)
                 except TimeoutError:
                     logger.warning("%d connections did not close", len(self.connections))
-        self._stop_listening()
+        self.stop_listening()
         return interrupted
 
-    def _stop_listening(self) -> None:
+    def stop_listening(self) -> None:
+        """Accept no more connections."""
         for server in self._servers:
             server.close()
 

@@ -22,15 +22,18 @@ and for SERIALIZABLE
 
 A transaction is matched with its event by txid. Where the recorder does not know it (drivers mostly do not), by its
 writes: the event that leaves a key with the very value it wrote. Where that value was written by others, too (bank
-balances), the transaction counts as *unidentified* in the report. Without a snapshot, points 1, 2, 5 and 6 say nothing
+balances), the transaction counts as *unidentified* in the report. An event that no client recorded (the set-up) may
+hold that value, too: it is not the transaction's if it changes keys that the transaction did not write, or if a client
+had seen it before the transaction began. Without a snapshot, points 1, 2, 5 and 6 say nothing
 about a transaction; the report counts what was compared, and a test should look at those numbers.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections import Counter, defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
+from itertools import accumulate
 
 from journal.event import Event
 from tests.checker.chain import Decoder, check_chain, decode_events
@@ -144,14 +147,25 @@ class _Proof:
                 concerned = [recorded[txid]] if txid in recorded else []
                 what = f"transaction id {txid} is in the journal {len(places)} times, at {positions}"
                 self._findings.add(AnomalyKind.DOUBLE_EVENT, what, concerned)
-        by_value = self._places_by_value() if any(one.txid is None and one.writes for one in self._transactions) else {}
         for index, transaction in enumerate(self._transactions):
-            if transaction.txid is not None:
-                if transaction.txid in by_txid:
-                    self._event_of[index] = by_txid[transaction.txid][0]
-            elif transaction.writes:
-                self._identify_by_value(index, transaction, by_value)
+            if transaction.txid is not None and transaction.txid in by_txid:
+                self._event_of[index] = by_txid[transaction.txid][0]
+        without_id = [index for index, one in enumerate(self._transactions) if one.txid is None and one.writes]
+        if without_id:
+            by_value, earlier = self._places_by_value(), self._events_before(without_id)
+            for index in without_id:
+                self._identify_by_value(index, by_value, earlier[index], recorded)
         self._examined["transactions found in the journal"] = len(self._event_of)
+
+    def _events_before(self, indexes: Sequence[int]) -> dict[int, int]:
+        """Count, for each of these transactions, the events that clients had seen or made before it began."""
+        ends = sorted(
+            (one.ended_us, self._visible_after(index))
+            for index, one in enumerate(self._transactions)
+            if one.snapshot_us is not None
+        )
+        counts = [0, *accumulate((count for _, count in ends), max)]
+        return {index: counts[bisect_left(ends, (self._transactions[index].began_us, 0))] for index in indexes}
 
     def _places_by_value(self) -> dict[tuple[Key, Value], list[int]]:
         places: dict[tuple[Key, Value], list[int]] = defaultdict(list)
@@ -163,10 +177,17 @@ class _Proof:
         return places
 
     def _identify_by_value(
-        self, index: int, transaction: Transaction, by_value: Mapping[tuple[Key, Value], list[int]]
+        self, index: int, by_value: Mapping[tuple[Key, Value], list[int]], earlier_count: int, recorded: Container[int]
     ) -> None:
-        final = set(dict(_writes(transaction)).items())
-        places = sorted({place for item in final for place in by_value.get(item, ())})
+        written = dict(_writes(self._transactions[index]))
+
+        def is_foreign(place: int) -> bool:
+            event = self._journal[place]
+            changes_other_keys = any(key not in written for key, _ in event.contents)
+            return event.txid not in recorded and (changes_other_keys or place < earlier_count)
+
+        final = set(written.items())
+        places = sorted({place for item in final for place in by_value.get(item, ()) if not is_foreign(place)})
         if not final.isdisjoint(self._ambiguous):
             self._examined["unidentified"] += 1
             self._unidentified.add(index)

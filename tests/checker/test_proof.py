@@ -245,6 +245,29 @@ def test_balances_that_repeat_are_not_identified_by_value() -> None:
     assert dict(report.examined)["unidentified"] == 2
 
 
+SET_UP = event(1, 100, 9, x=100, y=100, z=100)
+TRANSFER = t("w x 90; w z 110", at=(110, 210), snapshot=100, txid=2), event(2, 200, 2, x=90, z=110)
+
+
+def test_an_aborted_write_of_the_opening_balance_is_not_the_set_up() -> None:
+    assert prove([t("w x 100; w y 95", outcome=ABORTED)], [SET_UP]).ok
+    # With one event for each account, only the order in time tells them apart.
+    aborted = t("w x 100", outcome=ABORTED, at=(300, 400))
+    assert prove([TRANSFER[0], aborted], [event(1, 100, 9, x=100), TRANSFER[1]]).ok
+
+
+@pytest.mark.parametrize("contents", [{"x": 100, "y": 95}, {"x": 100}], ids=["whole", "in part"])
+def test_an_aborted_write_of_the_opening_balance_is_found_if_it_was_applied(contents: dict[str, int]) -> None:
+    aborted = t("w x 100; w y 95", outcome=ABORTED, at=(300, 400))
+    report = prove([TRANSFER[0], aborted], [SET_UP, TRANSFER[1], event(3, 350, 3, **contents)])
+    assert "aborted but committed" in str(report)
+    assert "event 3 is its" in str(report)
+
+
+def test_the_set_up_does_not_stand_in_for_a_lost_commit() -> None:
+    assert "no event of the journal is its" in str(prove([t("w x 100")], [SET_UP]))
+
+
 def test_the_report_counts_what_was_proven() -> None:
     report = prove([ONE, t("r x [1]", at=(200, 300), snapshot=100), t("r x [1]", at=(200, 300))], [FIRST])
     assert dict(report.examined) == {

@@ -225,6 +225,7 @@ def test_a_node_that_joins() -> None:
         ({"BOREAL_PEER_CA_FILE": ""}, "peer_ca_file"),
         ({"BOREAL_PEER_TLS": "off"}, "10.0.0"),
         ({"BOREAL_ELECTION_MS": "299"}, "election_ms 299"),
+        ({"BOREAL_ELECTION_MS": "300"}, "election_ms 300"),
         ({"BOREAL_LEADER_PREFERRED": "c"}, "leader_preferred"),
     ],
 )
