@@ -389,8 +389,8 @@ class SystemInformation(Protocol):
     def webhook_failures(self) -> Iterable[WebhookFailureRow]:
         """What could not be delivered."""
 
-    def change_webhooks(self, change: str, *arguments: str | int) -> Generator[float, None, str | int]:
-        """create, drop or resend (`frontend.session.webhook_changes`). Yields like `transaction_status`."""
+    def change_webhooks(self, function: str, name: str, *arguments: str | int) -> Generator[float, None, str | int]:
+        """Run a webhook function (`frontend.session.webhook_changes`). Yields like `transaction_status`."""
 
     def role_of(self, process_id: int) -> int | None:
         """OID of the role that a session of this node logged in as; None where there is no such session."""

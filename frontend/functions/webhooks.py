@@ -18,16 +18,17 @@ def create_webhook(
     [docs/stream.md](../stream.md#what-a-line-has); after so many `attempts` a message goes into sys.webhook_failures. For superusers only,
     since the node can reach what its clients perhaps cannot.
     """
-    return str((yield from context.system.change_webhooks("create", name, url, tables, secret, form, attempts)))
+    arguments = url, tables, secret, form, attempts
+    return str((yield from context.system.change_webhooks("create_webhook", name, *arguments)))
 
 
 @scalar("sys.drop_webhook(text)", context=True, blocking=True)
 def drop_webhook(context: Context, name: str) -> Generator[float, None, None]:
     """Send nothing more to a webhook, and forget what could not be delivered."""
-    yield from context.system.change_webhooks("drop", name)
+    yield from context.system.change_webhooks("drop_webhook", name)
 
 
 @scalar("sys.resend_webhook_failures(text)", context=True, blocking=True)
 def resend_webhook_failures(context: Context, name: str) -> Generator[float, None, int]:
     """Have everything sent once more that a webhook did not get. Returns how many messages that are."""
-    return int((yield from context.system.change_webhooks("resend", name)))
+    return int((yield from context.system.change_webhooks("resend_webhook_failures", name)))

@@ -357,20 +357,16 @@ class SessionInformation:
 
     def webhooks(self) -> webhook_changes.Rows:
         """All of the database."""
-        return webhook_changes.rows(self._client.gateway)
+        return webhook_changes.rows(self._client)
 
     def webhook_failures(self) -> webhook_changes.FailureRows:
         """Of all of them."""
-        return webhook_changes.failure_rows(self._client.gateway)
+        return webhook_changes.failure_rows(self._client)
 
-    def change_webhooks(self, change: str, *arguments: str | int) -> Generator[float, None, str | int]:
-        """Make, drop or send again."""
-        if (copy := self._client.replies.away) is not None:
-            answer: str | int = copy.ask("wait", "change_webhooks", change, *arguments)
-            return answer
+    def change_webhooks(self, function: str, name: str, *arguments: str | int) -> Generator[float, None, str | int]:
+        """Run a webhook function in the session's transaction."""
         lsn = yield from self.end_lsn()
-        result: str | int = yield from webhook_changes.CHANGES[change](self._client, lsn, *arguments)
-        return result
+        return webhook_changes.change(self._client, function, lsn, name, *arguments)
 
     def _client_of(self, process_id: int) -> Client | None:
         clients = clients_of(self._client.gateway)

@@ -1,90 +1,132 @@
-"""What a session does with webhooks (`frontend.stream.webhooks`). Each change commits by itself, as those of replication slots do.
+"""Creating, dropping and listing webhooks (`frontend.stream.webhooks`) in a session.
 
-A change is a generator, which yields how many seconds it waits at most before it looks again.
+A change is a set of writes of the session's transaction, so it commits and rolls back with that transaction and its
+savepoints. The webhook sender updates the slot's row about once a second, which must not abort the transaction. So the
+row is overwritten unchecked, and conflicts are detected on the slot's guard key (`frontend.stream.slots.guard_key`).
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
-from functools import partial
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Iterable, Iterator
+from typing import TYPE_CHECKING
 
 import msgspec
 
 from frontend.errors import SqlError
 from frontend.information import WebhookFailureRow, WebhookRow
-from frontend.isolation.verdicts import refusal
+from frontend.isolation.claims import KeyIsBusy
+from frontend.isolation.transaction import DELETE, INSERT, UNCHECKED, UPDATE, Transaction
 from frontend.session.clock import POSTGRES_EPOCH_US
 from frontend.stream.changes import TableName
 from frontend.stream.selection import parse_tables
-from frontend.stream.slots import Done, Slot
+from frontend.stream.slots import Slot, decode_slot, encode_slot, existing, guard_key, slot_key
 from frontend.stream.webhooks import (
+    FAILURES_MAX,
     PLUGIN,
+    Failure,
     Webhook,
     check_webhook,
+    decode_failure,
     decode_webhook,
     encode_failure,
     encode_webhook,
     failure_key,
-    failures_of,
+    failures_prefix,
     new_secret,
 )
-from journal.event import Proposal, Write, WriteKind
+from storage import keys
 from storage.catalog import Table
 
 if TYPE_CHECKING:
-    from frontend.gateway.shared import Gateway
     from frontend.session.client import Client
 
-Steps = Generator[float, None, Any]
 Rows = Iterator[WebhookRow]
 FailureRows = Iterator[WebhookFailureRow]
 
 
-def _create(client: Client, lsn: int, name: str, url: str, tables: str, secret: str, form: str, attempts: int) -> Steps:
-    _require_superuser(client)
+def change(client: Client, function: str, lsn: int, name: str, *arguments: str | int) -> str | int:
+    """Run a webhook function in the session's transaction, and return its result.
+
+    Args:
+        function: the name of the function in the schema `sys`.
+        lsn: the current end of the journal, where a new webhook starts.
+
+    Raises:
+        SqlError: 25006 in a read-only transaction; 42501 for a role that is not a superuser; 55006 while another open
+            transaction changes the same webhook; 42704, 42710, 42P01 or 22023 for bad arguments.
+    """
+    transaction = client.block.current()
+    if transaction.read_only:
+        raise SqlError("25006", f"cannot execute sys.{function}() in a read-only transaction")
+    if not client.context.is_superuser:
+        raise SqlError("42501", "permission denied to use webhooks", hint="Only superusers may.")
+    transaction.told = True  # a SELECT sends its rows as it goes, so it must not be retried
+    try:
+        transaction.put(guard_key(name), b"", DELETE)
+        return _FUNCTIONS[function](client, transaction, lsn, name, *arguments)
+    except KeyIsBusy:
+        hint = "Try again when that transaction has ended."
+        raise SqlError("55006", f'webhook "{name}" is being changed by another transaction', hint=hint) from None
+
+
+def _create(
+    client: Client,
+    transaction: Transaction,
+    lsn: int,
+    name: str,
+    url: str,
+    tables: str,
+    secret: str,
+    form: str,
+    attempts: int,
+) -> str:
     webhook = Webhook(url, tables, secret or new_secret(), form, attempts)
     check_webhook(webhook)
     if tables:
         _require_tables(client, parse_tables(tables))
-    now_us = time.time_ns() // 1000
+    key = slot_key(name)
+    if transaction.get(key) is not None:
+        raise existing(name)
+    replaces = key in transaction.writes  # this transaction has dropped a webhook of the same name
+    if not replaces:
+        client.gateway.slots.require_new(name)
     slot = Slot(
         name,
         PLUGIN,
         lsn,
         client.context.role_oid,
-        now_us,
+        time.time_ns() // 1000,
         definition=encode_webhook(webhook),
         database=client.who.database,
     )
-    yield from client.slots.decided(partial(client.gateway.slots.create, slot))
+    _delete_failures(transaction, name)  # the sender may have recorded one while an earlier webhook was being dropped
+    transaction.put(key, encode_slot(slot), UNCHECKED if replaces else INSERT)
     return webhook.secret
 
 
-def _drop(client: Client, lsn: int, name: str) -> Steps:
-    _require_superuser(client)
-    _require(client, name)
-    failures = failures_of(client.gateway.view, name)
-    writes = tuple([(failure_key(each), b"", int(WriteKind.DELETE)) for each in failures])
-    change = client.gateway.slots.change
-    yield from client.slots.decided(lambda done: change(name, lambda _: None, done, also=writes))
+def _drop(client: Client, transaction: Transaction, lsn: int, name: str) -> str:
+    _require(transaction, name)
+    _delete_failures(transaction, name)
+    key = slot_key(name)
+    is_own = transaction.writes.get(key, (b"", UNCHECKED))[1] == INSERT
+    transaction.put(key, b"", DELETE if is_own else UNCHECKED)
     return ""
 
 
-def _resend(client: Client, lsn: int, name: str) -> Steps:
-    _require_superuser(client)
-    _require(client, name)
-    writes: list[Write] = []
-    for failure in failures_of(client.gateway.view, name):
-        due = msgspec.structs.replace(failure, is_due=True)
-        writes.append((failure_key(due), encode_failure(due), int(WriteKind.UPDATE)))
-    if writes:
-        yield from client.slots.decided(partial(_propose, client.gateway, writes))
-    return len(writes)
+def _resend(client: Client, transaction: Transaction, lsn: int, name: str) -> int:
+    _require(transaction, name)
+    failures = _failures(transaction, name)
+    for failure in failures:
+        transaction.put(failure_key(failure), encode_failure(msgspec.structs.replace(failure, is_due=True)), UPDATE)
+    return len(failures)
 
 
-CHANGES: dict[str, Callable[..., Steps]] = {"create": _create, "drop": _drop, "resend": _resend}
+_FUNCTIONS: dict[str, Callable[..., str | int]] = {
+    "create_webhook": _create,
+    "drop_webhook": _drop,
+    "resend_webhook_failures": _resend,
+}
 
 
 def _require_tables(client: Client, names: Iterable[TableName]) -> None:
@@ -95,39 +137,53 @@ def _require_tables(client: Client, names: Iterable[TableName]) -> None:
             raise SqlError("42P01", f'table "{schema_name}.{name}" does not exist')
 
 
-def _require_superuser(client: Client) -> None:
-    if not client.context.is_superuser:
-        raise SqlError("42501", "permission denied to use webhooks", hint="Only superusers may.")
-
-
-def _require(client: Client, name: str) -> None:
-    slot = client.gateway.slots.find(name)
-    if slot is None or slot.plugin != PLUGIN:
+def _require(transaction: Transaction, name: str) -> Slot:
+    value = transaction.get(slot_key(name))
+    if value is None or (slot := decode_slot(value)).plugin != PLUGIN:
         raise SqlError("42704", f'webhook "{name}" does not exist')
+    return slot
 
 
-def _propose(gateway: Gateway, writes: Sequence[Write], done: Done) -> None:
-    proposal = Proposal(gateway.next_transaction_id(), gateway.view.snapshot, list(writes))
-    gateway.journal.propose(proposal, lambda verdict: done(verdict if verdict.committed else refusal(verdict)))
+def _delete_failures(transaction: Transaction, name: str) -> None:
+    for failure in _failures(transaction, name):
+        transaction.put(failure_key(failure), b"", UNCHECKED)
+
+
+def _failures(transaction: Transaction, name: str) -> list[Failure]:
+    return [decode_failure(value) for value in _values(transaction, failures_prefix(name))]
+
+
+def _values(transaction: Transaction, prefix: bytes) -> Iterator[bytes]:
+    scan = transaction.scan(prefix, keys.successor(prefix))
+    while not scan.done:
+        yield from [value for _, value in scan.fetch(FAILURES_MAX)]
 
 
 # ── what there is ───────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def rows(gateway: Gateway) -> Rows:
-    """See `frontend.information.SystemInformation`."""
-    for slot in gateway.slots.all():
-        if slot.plugin == PLUGIN:
-            hook = decode_webhook(slot.definition)
-            error = slot.lost or hook.error
-            yield WebhookRow(
-                slot.name, hook.url, hook.tables, hook.form, slot.owner, slot.confirmed_lsn, hook.attempts, error
-            )
+def rows(client: Client) -> Rows:
+    """List the webhooks that the session's transaction sees, by name."""
+    for slot in _webhooks(client):
+        hook = decode_webhook(slot.definition)
+        error = slot.lost or hook.error
+        yield WebhookRow(
+            slot.name, hook.url, hook.tables, hook.form, slot.owner, slot.confirmed_lsn, hook.attempts, error
+        )
 
 
-def failure_rows(gateway: Gateway) -> FailureRows:
-    """See `frontend.information.SystemInformation`."""
-    for each in failures_of(gateway.view):
-        failed_us = each.failed_us - POSTGRES_EPOCH_US
-        body = each.body.decode()
-        yield WebhookFailureRow(each.webhook, each.identifier, failed_us, each.attempts, each.error, each.is_due, body)
+def failure_rows(client: Client) -> FailureRows:
+    """List the undelivered messages of those webhooks."""
+    for slot in _webhooks(client):
+        for each in _failures(_reader(client), slot.name):
+            failed_us, body = each.failed_us - POSTGRES_EPOCH_US, each.body.decode()
+            yield WebhookFailureRow(slot.name, each.identifier, failed_us, each.attempts, each.error, each.is_due, body)
+
+
+def _webhooks(client: Client) -> list[Slot]:
+    slots = map(decode_slot, _values(_reader(client), slot_key("")))
+    return [slot for slot in slots if slot.plugin == PLUGIN]
+
+
+def _reader(client: Client) -> Transaction:
+    return client.block.transaction or client.block.reader()

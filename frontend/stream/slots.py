@@ -39,6 +39,7 @@ SLOTS_MAX = 1000
 ATTEMPTS_MAX = 100
 
 _PREFIX = keys.prefix(SLOTS_STORAGE_ID, 0)
+_GUARD_PREFIX = keys.prefix(SLOTS_STORAGE_ID, 2)
 _NAME_CHARACTERS = frozenset("abcdefghijklmnopqrstuvwxyz0123456789_")
 _LOST = frozenset({Outcome.CONFLICT, Outcome.TOO_OLD, Outcome.GIVEN_UP})
 
@@ -75,8 +76,22 @@ class Slot(msgspec.Struct, array_like=True, frozen=True):
         return bool(self.pid)
 
 
-_encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(Slot).decode
+encode_slot = msgspec.msgpack.Encoder().encode
+decode_slot = msgspec.msgpack.Decoder(Slot).decode
+
+
+def slot_key(name: str) -> bytes:
+    """Return the key of a slot's row."""
+    return _PREFIX + name.encode()
+
+
+def guard_key(name: str) -> bytes:
+    """Return the key that a transaction writes when it changes a webhook. The key never holds a value.
+
+    `Slots.change` reads it, so an update of the slot that races with the transaction is retried, and the transaction
+    itself never conflicts with such updates.
+    """
+    return _GUARD_PREFIX + name.encode()
 
 
 class Journal(Protocol):
@@ -172,7 +187,7 @@ class Slots:
         scan = view.store.scan(_PREFIX, keys.successor(_PREFIX), view.snapshot)
         found = []
         while not scan.done:
-            found += [_decode(value) for _, value in scan.fetch(SLOTS_MAX)]
+            found += [decode_slot(value) for _, value in scan.fetch(SLOTS_MAX)]
         return found
 
     def find(self, name: str) -> Slot | None:
@@ -186,8 +201,8 @@ class Slots:
 
     def _stored(self, name: str) -> Slot | None:
         view = self._node.view
-        value = view.store.get(_PREFIX + name.encode(), view.snapshot)
-        return _decode(value) if value else None
+        value = view.store.get(slot_key(name), view.snapshot)
+        return decode_slot(value) if value else None
 
     def require(self, name: str) -> Slot:
         """The slot of this name; 42704 where there is none."""
@@ -224,8 +239,10 @@ class Slots:
             done(Verdict(Outcome.COMMITTED))
             return
         kind = WriteKind.DELETE if after is None else WriteKind.INSERT if before is None else WriteKind.KEY_UPDATE
-        write = (_PREFIX + name.encode(), b"" if after is None else _encode(after), int(kind))
-        proposal = Proposal(self._node.next_transaction_id(), snapshot, [write, *also], provenance=provenance)
+        write = (slot_key(name), b"" if after is None else encode_slot(after), int(kind))
+        proposal = Proposal(
+            self._node.next_transaction_id(), snapshot, [write, *also], reads=[guard_key(name)], provenance=provenance
+        )
 
         def decided(verdict: Verdict) -> None:
             if verdict.outcome in _LOST and attempt < ATTEMPTS_MAX:
@@ -239,7 +256,7 @@ class Slots:
         """42602 for a name that cannot be one, 42710 where there is one of this name, 53400 where there are too many."""
         check_name(name)
         if self.find(name) is not None:
-            raise _existing(name)
+            raise existing(name)
         if len(self.all()) >= SLOTS_MAX:
             raise SqlError("53400", "all replication slots are in use", hint=f"There can be {SLOTS_MAX}. Drop one.")
 
@@ -253,7 +270,7 @@ class Slots:
 
         def make(before: Slot | None) -> Slot:
             if before is not None and before != gone:
-                raise _existing(name)
+                raise existing(name)
             return slot
 
         def created(result: SqlError | Verdict) -> None:
@@ -444,7 +461,8 @@ def removed(lsn: int, detail: str, hint: str | None = None) -> SqlError:
     return SqlError("55000", f"requested WAL segment {name} has already been removed", detail=detail, hint=hint)
 
 
-def _existing(name: str) -> SqlError:
+def existing(name: str) -> SqlError:
+    """Return the error (42710) for a slot name that is taken."""
     return SqlError("42710", f'replication slot "{name}" already exists')
 
 

@@ -19,6 +19,7 @@ import pytest
 
 from deploy.certificates import CA_CERTIFICATE, make_authority, make_node
 from tests.frontend.http.receiving import Receiver
+from tests.oracle import Oracle
 from tests.server import Server
 
 
@@ -159,3 +160,65 @@ def test_only_superusers_may(server: Server) -> None:
         with pytest.raises(psycopg.errors.InsufficientPrivilege):
             connection.execute("select sys.create_webhook('x', 'https://x')")
         assert connection.execute("select * from sys.webhooks").fetchall() == []
+
+
+def names(connection: psycopg.Connection) -> list[object]:
+    return [row[0] for row in connection.execute("select name from sys.webhooks")]
+
+
+@pytest.mark.parametrize("begin", ["begin read only", "begin as of system time now()"])
+@pytest.mark.parametrize(
+    "call", ["create_webhook('x', 'https://x')", "drop_webhook('x')", "resend_webhook_failures('x')"]
+)
+def test_read_only_transactions_refuse_changes(server: Server, begin: str, call: str) -> None:
+    with server.connect() as connection:
+        connection.execute(begin)
+        with pytest.raises(psycopg.errors.ReadOnlySqlTransaction):
+            connection.execute(f"select sys.{call}")
+
+
+def test_read_only_transactions_allow_what_postgresql_allows(server: Server, oracle: Oracle) -> None:
+    calls = [
+        "pg_create_logical_replication_slot('read_only', 'pgoutput')",
+        "pg_copy_logical_replication_slot('read_only', 'read_only_copy')",
+        "pg_logical_emit_message(true, 'p', 'm')",
+        "pg_logical_emit_message(false, 'p', 'm')",
+        "pg_notify('c', 'm')",
+        "pg_replication_slot_advance('read_only', pg_current_wal_lsn())",
+        "pg_drop_replication_slot('read_only')",
+        "pg_drop_replication_slot('read_only_copy')",
+    ]
+    for dsn in (oracle.dsn, server.dsn):
+        with psycopg.connect(dsn, autocommit=True, options="-c default_transaction_read_only=on") as connection:
+            for call in calls:
+                connection.execute(f"select {call}")
+
+
+def test_changes_roll_back_with_their_transaction_and_savepoint(server: Server, receiver: Receiver) -> None:
+    with server.connect() as connection, server.connect() as other:
+        connection.execute("begin; select sys.create_webhook('undone', 'https://x')")
+        assert (names(connection), names(other)) == (["undone"], [])
+        with pytest.raises(psycopg.errors.ObjectInUse):
+            other.execute("select sys.create_webhook('undone', 'https://x')")
+        connection.execute("rollback")
+        with pytest.raises(psycopg.errors.DivisionByZero):
+            connection.execute("select sys.create_webhook('failed', 'https://x'); select 1 / 0")
+        connection.execute("begin")
+        connection.execute("select sys.create_webhook('kept', %s, 'other')", (receiver.url,))
+        connection.execute("savepoint s; select sys.drop_webhook('kept'), sys.create_webhook('undone', 'https://x')")
+        assert names(connection) == ["undone"]
+        connection.execute("rollback to s; commit")
+        connection.execute("begin; select sys.drop_webhook('kept'); rollback")
+        assert names(other) == ["kept"]
+
+        # The sender records its progress while a transaction replaces the webhook: that is no conflict.
+        connection.execute("begin; select sys.drop_webhook('kept')")
+        connection.execute("select sys.create_webhook('kept', 'https://x', 't')")
+        progress = "select confirmed_flush_lsn from pg_replication_slots"
+        before = other.execute(progress).fetchall()
+        other.execute("insert into other values (2)")
+        wait_for(lambda: other.execute(progress).fetchall() != before)
+        connection.execute("commit")
+        assert other.execute("select url from sys.webhooks").fetchall() == [("https://x",)]
+        connection.execute("select sys.drop_webhook('kept')")
+        assert names(other) == []
