@@ -167,7 +167,7 @@ async def _keep_watchdog(notifier: sdnotify.SystemdNotifier) -> None:
 )
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def verify(data_directory: str, as_json: bool) -> None:
-    """Prove that the journal is intact and that the view is exactly what replaying it gives.
+    """Check the journal, the storage view against its replay, and all indexes, constraints and row counts.
 
     The node must not be running. Exit status 0: everything holds; 1: something does not, and is named.
     """

@@ -22,6 +22,7 @@ from journal.errors import BorealError
 Role = Literal["journal", "storage", "frontend"]
 Port = Annotated[int, Meta(ge=0, le=65535)]
 Positive = Annotated[int, Meta(ge=1)]
+Duration = Annotated[float, Meta(ge=0, le=1_000_000)]
 NodeName = Annotated[str, Meta(pattern=r"^[A-Za-z0-9]([A-Za-z0-9.-]{0,61}[A-Za-z0-9])?$")]
 """What a certificate can carry as a name."""
 
@@ -141,8 +142,8 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     commit_lead_ms: Annotated[float, Meta(ge=0, le=1000)] = 0.0
     read_path: Literal["auto", "local", "index", "clock"] = "auto"
     clock_error_us: Annotated[int, Meta(ge=-1)] = -1
-    closed_ms: Annotated[float, Meta(ge=0)] = 0.0
-    join_seconds: Annotated[float, Meta(ge=0)] = 10.0
+    closed_ms: Duration = 0.0
+    join_seconds: Duration = 10.0
     faults_file: str = ""
     pg_host: str = "127.0.0.1"
     pg_port: Port = 5433
@@ -158,8 +159,8 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     hba_file: str = ""
     ident_file: str = ""
     token_keys_file: str = ""
-    retention_hours: Annotated[float, Meta(ge=0)] = 24.0
-    journal_retention_hours: Annotated[float, Meta(ge=0)] = 0.0
+    retention_hours: Duration = 24.0
+    journal_retention_hours: Duration = 0.0
     journal_bytes_max: Annotated[int, Meta(ge=0)] = 0
     slot_bytes_max: Annotated[int, Meta(ge=0)] = 10 << 30
     conflict_window_seconds: Positive = 300
@@ -169,15 +170,15 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     connections_max: Positive = 1000
     superuser_reserved_connections: Annotated[int, Meta(ge=0)] = 3
     authentication_seconds: Annotated[int, Meta(ge=1, le=600)] = 60
-    cache_bytes: Positive = 256 << 20
+    cache_bytes: Annotated[int, Meta(ge=1 << 20, le=1 << 40)] = 256 << 20
     copies_max: Annotated[int, Meta(ge=0, le=1000)] = 8
     copy_bytes_max: Annotated[int, Meta(ge=16 << 20)] = 1 << 30
     slice_ms_max: Annotated[float, Meta(ge=0, le=1000)] = 12.0
     busy_poll_us: Annotated[int, Meta(ge=0, le=10_000)] = 50
     journal_segment_bytes: Annotated[int, Meta(ge=64 << 10, le=1 << 30)] = 32 << 20
     journal_compressed: bool = True
-    drain_seconds: Annotated[float, Meta(ge=0)] = 10.0
-    idle_exit_seconds: Annotated[float, Meta(ge=0)] = 0.0
+    drain_seconds: Duration = 10.0
+    idle_exit_seconds: Duration = 0.0
     log_level: Literal["debug", "info", "warning", "error"] = "info"
     log_format: LogFormat = "text"
     audit_log: bool = False
@@ -311,6 +312,12 @@ def _check_together(config: Config) -> None:
             f"journal_retention_hours {config.journal_retention_hours:g} is less than retention_hours {config.retention_hours:g}"
             f"{'' if config.retention_hours else ' (for ever)'}: the past of the tables is made of the journal"
         )
+    hosts = [(key, getattr(config, key)) for key in ("pg_host", "http_host", "peer_host")]
+    for key, host in hosts + [("members", member.host) for member in config.members]:
+        try:
+            host.encode("idna")
+        except UnicodeError:
+            raise ConfigError(f"{key}: {host!r} is neither an address nor a host name") from None
     if config.election_ms <= 3 * config.heartbeat_ms:
         raise ConfigError(
             f"election_ms {config.election_ms} must be more than three times heartbeat_ms {config.heartbeat_ms}"

@@ -443,7 +443,8 @@ class Node:
                 raise ConfigError(f"pg_socket_directory: {message}")
             logger.warning("%s; there is none until pg_socket_directory names a shorter one", message)
             return
-        await listener.start_unix(str(path))
+        with _naming("pg_socket_directory", str(path.parent)):
+            await listener.start_unix(str(path))
         self._closing.callback(path.unlink, missing_ok=True)
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
@@ -770,9 +771,9 @@ def _load_tls(config: Config) -> ServerTls | None:
 
 
 @contextlib.contextmanager
-def _naming(setting: str, port: int) -> Iterator[None]:
+def _naming(setting: str, value: int | str) -> Iterator[None]:
     """An OSError of listening says which setting to change."""
     try:
         yield
     except OSError as error:
-        raise ConfigError(f"{setting} {port}: {error.strerror or error}") from error
+        raise ConfigError(f"{setting} {value}: {error.strerror or error}") from error

@@ -1,4 +1,4 @@
-"""`boreal verify`: the event log is whole, and the view is its replay.
+"""`boreal verify`: the event log is whole, the view is its replay, and the tables satisfy their constraints.
 
 1. Every record of the event log: CRC, contiguous positions, rising timestamps, the hash chain from the first event.
 2. The Raft log's records.
@@ -6,6 +6,7 @@
    are compared, version by version. Where old events were removed, the fresh view begins with a copy of the base, which has taken them in
    (`storage.base`). After a kill the view may be some events ahead of the event log, which is written behind the
    verdicts: the Raft log has them, and the next start writes them. They are left out.
+4. Indexes, constraints and row counts are checked against the rows (`frontend.sql.ddl.integrity`).
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from pathlib import Path
 
 from deploy.directory import lock
 from deploy.following import BASE_NAME
+from frontend.sql.ddl.integrity import NAMED_MAX, Integrity, check_integrity
 from journal.errors import CorruptData
 from journal.event import Event
 from journal.log.eventlog import EventLog
@@ -36,6 +38,7 @@ class Report:
         base: position of the base, with which the replay began; 0: with nothing.
         frontier: position of the view. The next start brings whichever is behind, view or event log, to where the other one is.
         differences: where the view is not what replay gives (at most ten).
+        integrity: violations of indexes, constraints and row counts.
     """
 
     begins: int
@@ -44,11 +47,12 @@ class Report:
     frontier: int
     hash: str
     differences: list[Difference] = field(default_factory=list)
+    integrity: Integrity = field(default_factory=Integrity)
 
     @property
     def ok(self) -> bool:
         """Whether everything holds."""
-        return not self.differences
+        return not self.differences and not self.integrity.violations
 
     def to_dict(self) -> dict[str, object]:
         """For --json."""
@@ -60,6 +64,11 @@ class Report:
             "view_position": self.frontier,
             "hash": self.hash,
             "differences": [difference.key.hex() for difference in self.differences],
+            "tables": self.integrity.table_count,
+            "rows": self.integrity.row_count,
+            "violation_count": self.integrity.counts.total(),
+            "violations": [violation._asdict() for violation in self.integrity.violations],
+            "skipped_constraints": self.integrity.skipped,
         }
 
     def to_text(self) -> str:
@@ -69,10 +78,25 @@ class Report:
         replay = f"the base at position {self.base} and the replay" if self.base else "the replay"
         lines = [
             f"journal: {count} events{since}, hash chain intact, ends in {self.hash[:16]}…",
-            f"view: at position {self.frontier}" + (f", equal to {replay} of the journal" if self.ok else ""),
+            f"view: at position {self.frontier}" + ("" if self.differences else f", equal to {replay} of the journal"),
         ]
         lines += [f"view differs from the journal at key {difference.key.hex()}" for difference in self.differences]
-        return "\n".join(lines)
+        return "\n".join([*lines, *_integrity_lines(self.integrity)])
+
+
+def _integrity_lines(integrity: Integrity) -> Iterator[str]:
+    count = integrity.counts.total()
+    verdict = f"{count} violations" if count else "indexes, constraints and row counts hold"
+    yield f"tables: {integrity.table_count} with {integrity.row_count} rows; {verdict}"
+    for violation in sorted(integrity.violations, key=lambda violation: violation[:4]):
+        yield ": ".join(filter(None, violation))
+    for group, group_count in integrity.counts.items():
+        if group_count > NAMED_MAX:
+            yield ": ".join([*group, f"{group_count - NAMED_MAX} more"])
+    for name in integrity.skipped:
+        yield f"{name}: not checked, because the condition is not immutable"
+    if count:
+        yield 'See "Repairing violations" in docs/operating.md.'
 
 
 def verify_directory(directory: Path) -> Report:
@@ -109,7 +133,10 @@ def _verify(directory: Path) -> Report:
         apply_all(replayed, _between(log, base, view.frontier.position))
         differences = compare(view, replayed)
         replayed.close()
-    report = Report(log.first_position, log.position, base, view.frontier.position, log.hash.hex(), differences)
+        integrity = check_integrity(view, Path(temporary) / "keys")
+    report = Report(
+        log.first_position, log.position, base, view.frontier.position, log.hash.hex(), differences, integrity
+    )
     view.close()
     log.close()
     return report

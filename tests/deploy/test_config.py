@@ -241,3 +241,20 @@ def test_settings_of_members_without_members(key: str) -> None:
         load(None, {f"BOREAL_{key.upper()}": "1"}, {})
     with pytest.raises(ConfigError, match="single node"):
         load(None, {"BOREAL_ROLES": "journal"}, {})
+
+
+@pytest.mark.parametrize(
+    ("key", "value"),
+    [
+        ("election_ms", "300"),
+        ("cache_bytes", "1"),
+        ("cache_bytes", str(2**63 - 1)),
+        ("retention_hours", "inf"),
+        ("journal_retention_hours", "1e300"),
+        ("http_host", "a..b"),
+        ("pg_host", "a" * 300),
+    ],
+)
+def test_values_that_would_crash_a_single_node(key: str, value: str) -> None:
+    with pytest.raises(ConfigError, match=f"(?i){key}"):
+        load(None, {f"BOREAL_{key.upper()}": value}, {})

@@ -192,6 +192,12 @@ def row_function(
     return row_values(table, [one.expression for one in bound], environment.context)
 
 
+def is_stored_immutable(environment: DdlEnvironment, text: str, table: Table) -> bool:
+    """Check whether the value of a stored expression depends on nothing but the table's row."""
+    bound = _bind(environment, parse_stored(text), "USING", table=table, search_path=STORED_PATH)
+    return _volatility(bound.expression) == "i"
+
+
 def _spell_out(tree: syntax.Select, binding: StatementBinding) -> None:
     """Say of each column whose it is, and what NATURAL joins compare: columns that are added later must change nothing. Nor must
     other settings, so dates and times are written out."""

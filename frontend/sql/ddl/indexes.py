@@ -86,10 +86,11 @@ def create_index(environment: DdlEnvironment, node: syntax_commands.CreateIndex)
 
 
 def renew(environment: DdlEnvironment, oid: int, *, concurrently: bool) -> Work:
-    """REINDEX of an index that is not valid: it gets new entries. All others have what their tables say, always."""
+    """Rebuild an index from the rows of its table; 23505 if a unique one meets duplicates."""
     index = environment.draft.catalog.index(oid)
     table = environment.draft.catalog.table(index.table)
-    index = msgspec.structs.replace(index, index_id=table.next_index_id, valid=not concurrently, immediate=True)
+    immediate = index.immediate or not index.valid  # a failed build clears it; a deferrable constraint keeps its own
+    index = msgspec.structs.replace(index, index_id=table.next_index_id, valid=not concurrently, immediate=immediate)
     table = msgspec.structs.replace(table, next_index_id=index.index_id + 1)
     environment.draft.put(table, index)
     if concurrently:

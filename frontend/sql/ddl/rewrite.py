@@ -183,8 +183,8 @@ def entries_maker(
     return entries
 
 
-def not_unique(environment: DdlEnvironment, table: Table, index: Index, row: Row) -> SqlError:
-    """23505 for a row whose key another one has."""
+def index_key_text(environment: DdlEnvironment, table: Table, index: Index, row: Row) -> str:
+    """Format the row's key in an index as error messages do: `(a, lower(b))=(1, x)`."""
     labels: list[str] = []
     texts: list[str] = []
     expression_texts = [part.expression for part in index.key if part.expression is not None]
@@ -199,10 +199,15 @@ def not_unique(environment: DdlEnvironment, table: Table, index: Index, row: Row
             labels.append(part.expression)
             value = next(computed)
         texts.append(value_text(part.type, value, environment.context))
+    return f"({', '.join(labels)})=({', '.join(texts)})"
+
+
+def not_unique(environment: DdlEnvironment, table: Table, index: Index, row: Row) -> SqlError:
+    """23505 for a row whose key another one has."""
     return SqlError(
         "23505",
         f'could not create unique index "{index.name}"',
-        detail=f"Key ({', '.join(labels)})=({', '.join(texts)}) is duplicated.",
+        detail=f"Key {index_key_text(environment, table, index, row)} is duplicated.",
         schema=names.schema_of(environment, table).name,
         table=table.name,
         constraint=index.name,

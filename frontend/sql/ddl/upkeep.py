@@ -1,7 +1,10 @@
-"""REINDEX and CLUSTER: checked as PostgreSQL checks them, and mostly done by doing nothing.
+"""REINDEX and CLUSTER.
 
-An index is a part of what a transaction writes, so it cannot differ from its table (`boreal verify` compares them). Only one that was never built to its end
-(index_jobs.py) is built by REINDEX. Rows can have no other order than that of their primary key: CLUSTER on it moves them under a key that came after them. What CLUSTER remembers of a table, and pg_index shows, is kept.
+REINDEX INDEX and REINDEX TABLE rebuild indexes from the table's rows, which repairs what `boreal verify` finds. With
+CONCURRENTLY only an invalid index is built (index_jobs.py). Indexes do not bloat, so the other forms only check their
+arguments.
+
+Rows can have no other order than that of their primary key: CLUSTER on it moves them under a key that came after them. What CLUSTER remembers of a table, and pg_index shows, is kept.
 """
 
 from __future__ import annotations
@@ -67,7 +70,7 @@ def _reindex_relation(environment: DdlEnvironment, node: syntax_upkeep.Reindex) 
         environment.context.notice("00000", f'table "{found.name}" has no indexes{concurrently}')
     indexes = [found] if isinstance(found, Index) else environment.draft.catalog.indexes_of(found)
     for index in indexes:
-        if index.valid:
+        if index.valid and (node.concurrently or index.holds_rows):
             continue
         if node.concurrently and isinstance(found, Table):
             name = f"{names.schema_of(environment, index).name}.{index.name}"

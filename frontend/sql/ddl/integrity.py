@@ -1,0 +1,287 @@
+"""The integrity check of `boreal verify`: indexes, constraints and row counts against the rows of their tables.
+
+Each table is scanned once. Every index entry that a row should have is looked up, and the hits are counted; an index
+with more entries than hits is scanned again to name the stale ones. Uniqueness is derived from the rows, because a
+unique index has one entry for two duplicates, and none after one of them was deleted.
+
+Memory is bounded: rows are read in batches, and the unique keys that lack an entry are remembered on disk.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, NamedTuple, cast
+
+from rocksdict import Options, Rdict
+
+from frontend import functions
+from frontend.context import plain_context
+from frontend.errors import SqlError
+from frontend.keywords import quote_identifier
+from frontend.sql.compiler.foreign_keys import ParentFinder
+from frontend.sql.compiler.writers import primary_columns, value_text
+from frontend.sql.ddl import expressions
+from frontend.sql.ddl.rewrite import Row, entries_maker, index_key_text
+from frontend.sql.executor.key_types import in_parent_types
+from storage import keys
+from storage.catalog import Catalog, Constraint, Index, Table
+from storage.rows import table_decoder
+from storage.view import View
+
+if TYPE_CHECKING:
+    from frontend.sql.ddl.environment import DdlEnvironment
+
+BATCH_ROWS = 64
+NAMED_MAX = 1000
+"""Violations that are named for each index or constraint. The rest are only counted."""
+KEY_CHARACTERS_MAX = 300
+
+RowCheck = Callable[[bytes, Row], None]
+
+
+class Violation(NamedTuple):
+    """One finding.
+
+    Attributes:
+        table: qualified by its schema.
+        name: of the index, constraint or column; empty for a row count.
+        key: the offending key, or the row's primary key, as `(a, b)=(1, 2)`.
+    """
+
+    database: str
+    table: str
+    name: str
+    problem: str
+    key: str
+
+
+@dataclass
+class Integrity:
+    """The result of the check.
+
+    Attributes:
+        violations: at most `NAMED_MAX` for each index or constraint and problem.
+        counts: all violations, by (database, table, name, problem).
+        skipped: CHECK constraints that are not immutable, so that a valid row may fail them now.
+    """
+
+    table_count: int = 0
+    row_count: int = 0
+    violations: list[Violation] = field(default_factory=list)
+    counts: Counter[tuple[str, str, str, str]] = field(default_factory=Counter)
+    skipped: list[str] = field(default_factory=list)
+
+
+def check_integrity(view: View, scratch: Path) -> Integrity:
+    """Check every table of every database at the newest snapshot of a storage view that nothing else writes.
+
+    Args:
+        scratch: a directory that does not exist yet; the caller removes it.
+
+    Raises:
+        CorruptData: the storage view is damaged.
+    """
+    functions.load()
+    result = Integrity()
+    unindexed = Rdict(str(scratch), Options(raw_mode=True))
+    try:
+        for catalog in view.catalogs.by_database.values():
+            for table in catalog.objects.values():
+                if isinstance(table, Table):
+                    _TableCheck(view, catalog, table, result, unindexed).run()
+    finally:
+        unindexed.close()
+    return result
+
+
+class _TableCheck:
+    def __init__(self, view: View, catalog: Catalog, table: Table, result: Integrity, unindexed: Rdict) -> None:
+        self._view = view
+        self._catalog = catalog
+        self._table = table
+        self._result = result
+        self._unindexed = unindexed
+        self._context = plain_context(catalog)
+        # Binding a stored expression needs only these two parts of a session.
+        self._environment = cast(
+            "DdlEnvironment", SimpleNamespace(draft=SimpleNamespace(catalog=catalog), context=self._context)
+        )
+        self._name = f"{quote_identifier(catalog.objects[table.schema].name)}.{quote_identifier(table.name)}"
+        self._decode = table_decoder(table.columns)
+        self._required = [column for column in table.columns if column.not_null and not column.dropped]
+        self._indexes = [index for index in catalog.indexes_of(table) if index.is_kept]
+        self._entries_of = {
+            index.oid: entries_maker(self._environment, table, index) for index in self._indexes if not index.holds_rows
+        }
+        self._hits: Counter[int] = Counter()
+
+    def run(self) -> None:
+        checks, row_count = list(self._row_checks()), 0
+        for key, value in self._scan(0):
+            row = self._decode(value)
+            row_count += 1
+            if nulls := self._null_columns(row):
+                for name in nulls:
+                    self._report(name, "NULL in a NOT NULL column", self._row_text(row))
+                continue  # compiled expressions rely on NOT NULL
+            for name, check in checks:
+                try:
+                    check(key, row)
+                except SqlError as error:
+                    self._report(name, f"cannot be evaluated (SQLSTATE {error.sqlstate})", self._row_text(row))
+        for index in self._indexes:
+            if not index.holds_rows:
+                self._check_stale_entries(index)
+                if index.unique and not index.immediate:
+                    self._check_deferrable_unique(index)
+        stored_count = self._view.row_count(self._table.storage).rows
+        if stored_count != row_count:
+            self._report("", f"the stored row count is {stored_count}, but there are {row_count} rows", "")
+        self._result.table_count += 1
+        self._result.row_count += row_count
+
+    def _row_checks(self) -> Iterator[tuple[str, RowCheck]]:
+        for index in self._indexes:
+            yield index.name, self._row_key_check(index) if index.holds_rows else self._index_check(index)
+        for constraint in self._table.constraints:
+            if constraint.validated and constraint.kind == "f":
+                yield constraint.name, self._foreign_key_check(constraint)
+            elif constraint.validated and constraint.kind == "c" and constraint.expression is not None:
+                if expressions.is_stored_immutable(self._environment, constraint.expression, self._table):
+                    yield constraint.name, self._condition_check(constraint.name, constraint.expression)
+                else:
+                    self._result.skipped.append(f"{self._catalog.database.name}: {self._name}: {constraint.name}")
+
+    def _null_columns(self, row: Row) -> list[str]:
+        return [column.name for column in self._required if row[column.number - 1] is None]
+
+    def _condition_check(self, name: str, expression: str) -> RowCheck:
+        compute = expressions.row_function(self._environment, [expression], self._table)
+
+        def check(key: bytes, row: Row) -> None:
+            if compute(row)[0] is False:
+                self._report(name, "check constraint violated", self._row_text(row))
+
+        return check
+
+    def _foreign_key_check(self, constraint: Constraint) -> RowCheck:
+        parent = self._catalog.table(constraint.foreign_table)
+        finder = ParentFinder(self._catalog, parent, constraint)
+
+        def check(key: bytes, row: Row) -> None:
+            values = tuple([row[number - 1] for number in constraint.columns])
+            if None in values:
+                is_valid = not constraint.match_full or all(value is None for value in values)
+            else:
+                wanted = in_parent_types(self._table, parent, constraint, values, self._context)
+                parent_key = None if wanted is None else finder.key(wanted)
+                is_valid = parent_key is not None and self._get(parent_key) is not None
+            if not is_valid:
+                self._report(constraint.name, "foreign key violated", self._columns_text(constraint.columns, row))
+
+        return check
+
+    def _row_key_check(self, index: Index) -> RowCheck:
+        """Rows that are stored under their own primary key values cannot be duplicates."""
+        encode = keys.key_encoder(keys.prefix(self._table.storage, 0), primary_columns(self._table))
+
+        def check(key: bytes, row: Row) -> None:
+            values = [row[number - 1] for number in self._table.row_key]
+            if encode(values) != key:
+                self._report(index.name, "row stored under a different key", self._row_text(row))
+
+        return check
+
+    def _index_check(self, index: Index) -> RowCheck:
+        entries_of = self._entries_of[index.oid]
+
+        def check(key: bytes, row: Row) -> None:
+            for entry, suffix, is_unique in entries_of(row, key):
+                stored = self._get(entry)
+                if stored == suffix:
+                    self._hits[index.oid] += 1
+                elif not index.valid:
+                    continue  # still being built
+                elif is_unique and self._is_duplicate(index, entry, stored):
+                    self._report(index.name, "duplicate key", self._key_text(index, row))
+                else:
+                    self._report(index.name, "index entry missing", self._key_text(index, row))
+
+        return check
+
+    def _is_duplicate(self, index: Index, entry: bytes, stored: bytes | None) -> bool:
+        """Check whether another row has this unique key: the row that the entry points to, or one scanned earlier."""
+        if stored is not None and self._belongs_to_row(index, entry, stored):
+            return True
+        digest = hashlib.sha256(entry).digest()
+        was_seen = self._unindexed.get(digest) is not None
+        self._unindexed[digest] = b""
+        return was_seen
+
+    def _belongs_to_row(self, index: Index, entry: bytes, suffix: bytes) -> bool:
+        key = keys.prefix(self._table.storage, 0) + suffix
+        value = self._get(key)
+        if value is None:
+            return False
+        row = self._decode(value)
+        if self._null_columns(row):
+            return True  # reported by `run`, and not checked further
+        try:
+            entries = self._entries_of[index.oid](row, key)
+        except SqlError:
+            return False  # `run` reports the error for this row
+        return any(entry == wanted for wanted, _, _ in entries)
+
+    def _check_stale_entries(self, index: Index) -> None:
+        if sum(1 for _ in self._scan(index.index_id)) == self._hits[index.oid]:
+            return
+        for entry, suffix in self._scan(index.index_id):
+            if not self._belongs_to_row(index, entry, suffix):
+                self._report(index.name, "index entry without a row", f"0x{entry[keys.PREFIX_LENGTH :].hex()}")
+
+    def _check_deferrable_unique(self, index: Index) -> None:
+        """The entries of a deferrable constraint end with the row's key, so duplicates are neighbors."""
+        previous = None
+        for entry, suffix in self._scan(index.index_id):
+            key = entry[: -len(suffix)]
+            if key == previous and (value := self._get(keys.prefix(self._table.storage, 0) + suffix)) is not None:
+                row = self._decode(value)
+                if index.nulls_not_distinct or all(row[part.number - 1] is not None for part in index.key):
+                    self._report(index.name, "duplicate key", self._key_text(index, row))
+            previous = key
+
+    def _get(self, key: bytes) -> bytes | None:
+        return self._view.store.get(key, self._view.snapshot)
+
+    def _scan(self, index_id: int) -> Iterator[tuple[bytes, bytes]]:
+        low = keys.prefix(self._table.storage, index_id)
+        scan = self._view.store.scan(low, keys.successor(low), self._view.snapshot)
+        while not scan.done:
+            yield from scan.fetch(BATCH_ROWS)
+
+    def _key_text(self, index: Index, row: Row) -> str:
+        if index.method == "gin":
+            return self._row_text(row)
+        return index_key_text(self._environment, self._table, index, row)
+
+    def _row_text(self, row: Row) -> str:
+        every_column = [column.number for column in self._table.columns if not column.dropped]
+        return self._columns_text(self._table.key_columns or every_column, row)
+
+    def _columns_text(self, numbers: Sequence[int], row: Row) -> str:
+        columns = [self._table.columns[number - 1] for number in numbers]
+        labels = ", ".join(quote_identifier(column.name) for column in columns)
+        texts = ", ".join(value_text(column.type, row[column.number - 1], self._context) for column in columns)
+        return f"({labels})=({texts})"
+
+    def _report(self, name: str, problem: str, key: str) -> None:
+        group = (self._catalog.database.name, self._name, name, problem)
+        self._result.counts[group] += 1
+        if self._result.counts[group] <= NAMED_MAX:
+            shown = key if len(key) <= KEY_CHARACTERS_MAX else f"{key[:KEY_CHARACTERS_MAX]}..."
+            self._result.violations.append(Violation(*group, shown))
