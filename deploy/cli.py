@@ -55,6 +55,7 @@ def start(config_file: Path | None, **flags: Any) -> None:
     from deploy.descriptors import raise_limit
 
     raise_limit()
+    os.umask(0o077)
     try:
         config = configuration.load(config_file, os.environ, flags)
     except configuration.ConfigError as error:
@@ -116,8 +117,10 @@ async def _run_once(config: configuration.Config) -> int:
     except asyncio.CancelledError:
         return 0
     except (BorealError, OSError) as error:
-        logs.logger.critical("%s", error)
-        return exit_status(error) if isinstance(error, NodeFatal) else EXIT_ERROR
+        status = exit_status(error) if isinstance(error, NodeFatal) else EXIT_ERROR
+        if status != EXIT_AGAIN:
+            logs.logger.critical("%s", error)
+        return status
     finally:
         asked.cancel()
     tune_garbage_collection()
@@ -133,7 +136,8 @@ async def _run_once(config: configuration.Config) -> int:
         status = exit_status(node.fatal)
         if status == EXIT_AGAIN:
             await node.abandon()
-        logs.logger.critical("the node stopped: %s", node.fatal)
+        else:
+            logs.logger.critical("the node stopped: %s", node.fatal)
         return status
     notifier.notify("STOPPING=1")
     try:

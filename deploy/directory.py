@@ -61,6 +61,13 @@ def lock(directory: Path) -> Iterator[None]:
         yield
 
 
+def make_private(directory: Path) -> None:
+    """Close the subdirectories that hold table data to other users, whatever the data directory's own mode is."""
+    for name in ("journal", "view", "base"):
+        if (directory / name).is_dir():
+            (directory / name).chmod(0o700)
+
+
 def refuse_unfinished(directory: Path) -> None:
     """Raise UnfinishedDirectory where only a part of a backup was restored."""
     if (directory / RESTORING_NAME).exists():

@@ -45,8 +45,8 @@ from deploy.config import Config, ConfigError
 from deploy.control import Control
 from deploy.debug.picture import Picture, take_picture
 from deploy.descriptors import clients_max, descriptor_limit, strangers_max
-from deploy.directory import lock, refuse_unfinished
-from deploy.exits import EXIT_VIEW, exit_status
+from deploy.directory import lock, make_private, refuse_unfinished
+from deploy.exits import EXIT_AGAIN, EXIT_VIEW, exit_status
 from deploy.faults import Faults, FaultyNetwork, SkewedClock
 from deploy.faulty_disk import FaultyDisk, FaultySynchronizer
 from deploy.following import BASE_NAME, FollowingView, begin_with_received, mark_damaged
@@ -168,9 +168,10 @@ class Node:
         self._tls, access = _load_tls(config), load_access(config)
         self._limits = _wire_limits(config)
         directory = Path(config.data_directory)
-        directory.mkdir(parents=True, exist_ok=True)
+        directory.mkdir(0o700, parents=True, exist_ok=True)
         self._closing.enter_context(lock(directory))
         refuse_unfinished(directory)
+        make_private(directory)
         begin_with_received(self._environment.disk, directory)
         following: FollowingView | None = None
         if not config.is_witness:
@@ -579,7 +580,7 @@ class Node:
         if exit_status(error) == EXIT_VIEW:
             mark_damaged(Path(self.config.data_directory))
             logger.critical("the node stops: %s; the next start deletes the view and replays the event log", error)
-        else:
+        elif exit_status(error) != EXIT_AGAIN:
             logger.critical("the node stops: %s", error)
         self.stopped.set()
 

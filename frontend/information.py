@@ -328,6 +328,7 @@ class Control(NamedTuple):
     system_identifier: int
     end_lsn: int
     committed_at: int
+    timeline: int
 
 
 class JournalRange(NamedTuple):

@@ -32,6 +32,10 @@ class MemberRemoved(NodeFatal):
     sqlstate = "57P01"
 
 
+class RestartWanted(NodeFatal):
+    """The node stops in the ordinary course of things, and starts again by itself."""
+
+
 class CorruptData(NodeFatal):
     """A file is not what was written. The message names the file, the offset and the check that failed."""
 

@@ -20,6 +20,7 @@ from deploy.backup.record import DAY_SECONDS, WRITTEN_SECONDS_MIN, write_record
 from deploy.cluster_commands import Failing, FailingCommand
 
 if TYPE_CHECKING:
+    from deploy.backup.catalogue import Catalogue
     from deploy.backup.sealing import SealedTarget
     from deploy.backup.taking import Taker
 
@@ -54,10 +55,10 @@ _json = click.option("--json", "as_json", is_flag=True, help="Print one JSON obj
 
 
 def _open(address: str, recipients: tuple[str, ...] = (), key: Path | None = None) -> SealedTarget:
-    from deploy.backup.sealing import SealedTarget, read_identities, read_recipients
+    from deploy.backup.sealing import SealedTarget, read_identities
     from deploy.backup.target import open_target
 
-    return SealedTarget(open_target(address), read_recipients(recipients), read_identities(key))
+    return SealedTarget(open_target(address), recipients, read_identities(key))
 
 
 @contextmanager
@@ -118,7 +119,7 @@ def backup() -> None:
     "recipients",
     multiple=True,
     metavar="KEY",
-    help="Public key of age (age1…) or SSH; whoever has one of the secret ones can restore.",
+    help="Public key of age (age1…) or SSH; any one of the secret keys can restore. The target remembers its keys.",
 )
 def take(
     address: str, data_directory: str, follow: bool, seconds: float, wants_base: bool, recipients: tuple[str, ...]
@@ -168,7 +169,7 @@ def _follow(taker: Taker, seconds: float, note: Callable[[], None]) -> None:
     holds up nothing; it ends with the process."""
     import sdnotify
 
-    from deploy.backup.target import BackupError, OtherHistory
+    from deploy.backup.target import BackupError, OtherHistory, OtherRecipients
 
     stopped = threading.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
@@ -186,7 +187,7 @@ def _follow(taker: Taker, seconds: float, note: Callable[[], None]) -> None:
                 base = threading.Thread(target=_take_base, args=(taker,), daemon=True)
                 base.start()
                 base_at = time.monotonic() + BASE_SECONDS_MIN
-        except OtherHistory:
+        except (OtherHistory, OtherRecipients):
             raise
         except (BackupError, OSError) as error:
             if not is_failing:
@@ -207,7 +208,7 @@ def _follow(taker: Taker, seconds: float, note: Callable[[], None]) -> None:
 def list_backup(address: str, as_json: bool) -> None:
     """Show which moments can be restored."""
     from deploy.backup.catalogue import exact_time
-    from deploy.backup.upkeep import read_backup, spans
+    from deploy.backup.upkeep import encryption_state, read_backup, spans
 
     catalogue = read_backup(_open(address))
     found = spans(catalogue)
@@ -218,6 +219,7 @@ def list_backup(address: str, as_json: bool) -> None:
             "bases": [{"position": base.position, "commit_ts": base.commit_ts} for base in catalogue.bases],
             "pieces": len(catalogue.pieces),
             "bytes": byte_count,
+            "unencrypted": encryption_state(catalogue)[1],
         }
         click.echo(json.dumps(report))
         return
@@ -233,6 +235,20 @@ def list_backup(address: str, as_json: bool) -> None:
             f"a copy of the tables at {exact_time(base.commit_ts)} (position {base.position}), {base.byte_count} bytes"
         )
     click.echo(f"{len(catalogue.pieces)} pieces of the journal, {byte_count} bytes in all")
+    _show_encryption(catalogue)
+
+
+def _show_encryption(catalogue: Catalogue) -> None:
+    from deploy.backup.upkeep import encryption_state
+
+    encrypted_count, plain_count = encryption_state(catalogue)
+    if encrypted_count and plain_count:
+        click.echo(
+            f"warning: {plain_count} of {encrypted_count + plain_count} pieces and copies of the tables are not "
+            "encrypted: start a new target and delete this one"
+        )
+    else:
+        click.echo("encrypted" if encrypted_count else "not encrypted")
 
 
 @backup.command("verify")
@@ -245,6 +261,7 @@ def verify_backup(address: str, key: Path | None) -> None:
     with _progress() as progress:
         catalogue = verify(_open(address, key=key), progress)
     click.echo(f"whole: {len(catalogue.pieces)} pieces of the journal, {len(catalogue.bases)} copies of the tables")
+    _show_encryption(catalogue)
 
 
 @backup.command("expire")
@@ -307,9 +324,17 @@ def restore(
 
     moment = parse_moment(at) if at else Moment()
     config = configuration.load(config_file, os.environ, {"data_directory": data_directory})
+    os.umask(0o077)
     with _progress() as progress:
         restored = restore_from(_open(address, key=key), config, moment, is_recent=recent, progress=progress)
+    if config.is_witness:  # it needs only the end of the journal, which may hold no event
+        positions = f"a witness at position {restored.position}"
+    elif restored.first > restored.position:
+        positions = f"the tables at position {restored.position}"
+    else:
+        positions = f"positions {restored.first} to {restored.position}"
     click.echo(
-        f"restored into {config.data_directory}: positions {restored.first} to {restored.position}, {exact_time(restored.commit_ts)}; "
+        f"restored into {config.data_directory}: {positions}, {exact_time(restored.commit_ts)}; "
         f"the hash chain ends in {restored.hash[:16]}…"
     )
+    click.echo(f"timeline {restored.timeline} starts here: replication slots are lost, and webhooks are paused")

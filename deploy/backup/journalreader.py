@@ -20,6 +20,7 @@ from journal.log.eventlog import FIRST_LSN
 from journal.log.eventrecords import KIND_EVENTS, KIND_HEADER, OPEN_KINDS, bodies_of
 from journal.log.eventsegments import SegmentHeader, decode_header
 from journal.log.segment import READ_BYTES_DEFAULT, Record, scan
+from journal.log.timelines import Timelines, load_timelines
 from journal.runtime.host import SystemDisk
 
 HEADER_BYTES = 4096
@@ -56,6 +57,10 @@ class JournalReader:
         self._directory = str(directory / "journal" / "events")
         if not self._disk.names(self._directory):
             raise BackupError(f"{directory} holds no journal")
+
+    def timelines(self) -> Timelines:
+        """Read the restores that led to this journal. Raises CorruptData."""
+        return load_timelines(self._disk, self._directory)
 
     def first_position(self) -> int:
         """The oldest one that the journal has."""
@@ -119,21 +124,30 @@ class JournalReader:
     def _records(
         self, sequence: int, offset: int, read_bytes: int = READ_BYTES_DEFAULT, *, is_newest: bool
     ) -> Iterator[Record]:
-        """Those of one segment. What looks damaged in the newest one may only be half written."""
+        """Read the records of one segment.
+
+        In the newest one, what looks damaged may be a record that the node is writing. It is read again. Only if it
+        stays unreadable is it examined as the torn tail of a crash, which reads the rest of the file into memory.
+        """
         path = self._path(sequence)
         try:
             file = self._disk.open(path)
         except FileNotFoundError as error:
             raise Removed(f"{path} was removed: the journal does not retain these events any more") from error
+        stuck_at = offset
         for attempt in range(_ATTEMPTS):
+            is_final = attempt == _ATTEMPTS - 1
             try:
-                for record in scan(file, path, sequence, start=offset, last=is_newest, read_bytes=read_bytes):
+                for record in scan(file, path, sequence, start=offset, last=is_final, read_bytes=read_bytes):
                     offset = record.end
                     yield record
                 return
             except CorruptData:
-                if not is_newest or attempt == _ATTEMPTS - 1:
+                if not is_newest or (is_final and offset == stuck_at):
                     raise
+                if attempt and offset > stuck_at:
+                    return  # the node keeps appending; the next read continues here
+            stuck_at = offset
             time.sleep(_ATTEMPT_SECONDS)
 
     def _segments(self, *, only_first: bool = False) -> list[SegmentHeader]:

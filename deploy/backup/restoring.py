@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import os
 import shutil
-import tempfile
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
@@ -21,14 +20,14 @@ from typing import NamedTuple
 import msgspec
 
 from deploy.backup.catalogue import Piece, read_catalogue, short_hash
-from deploy.backup.fetching import base_files, fetched
+from deploy.backup.fetching import fetched, read_base
 from deploy.backup.pieces import read_piece
 from deploy.backup.planning import Moment, Plan, plan
 from deploy.backup.sealing import SealedTarget
 from deploy.backup.taking import read_mark
 from deploy.backup.target import BackupError, Missing
 from deploy.config import Config
-from deploy.directory import LOCK_NAME, RESTORING_NAME, lock
+from deploy.directory import LOCK_NAME, RESTORING_NAME, lock, make_private
 from deploy.following import BASE_NAME, VIEW_NAME
 from journal.configuration import Peer
 from journal.errors import CorruptData
@@ -57,6 +56,7 @@ class Restored(NamedTuple):
     position: int
     commit_ts: int
     hash: str
+    timeline: int
 
 
 def restore(target: SealedTarget, config: Config, moment: Moment, *, is_recent: bool, progress: Progress) -> Restored:
@@ -75,25 +75,23 @@ def restore(target: SealedTarget, config: Config, moment: Moment, *, is_recent: 
         raise BackupError(f"{config.name} is no founding member: it gets everything from the others")
     if config.members and mark.database == config.cluster:
         raise BackupError(
-            f"cluster {config.cluster!r} is the one that was backed up, and members of it may still run: give the restored one another name, "
+            f"cluster {config.cluster!r} is the one that was backed up, and members of it may still run: give the restored one a name that was never used, "
             f"with `cluster = …` in the configuration of every member"
         )
     planned = plan(read_catalogue(target.items("")), moment, is_recent=is_recent, is_witness=config.is_witness)
-    directory.mkdir(parents=True, exist_ok=True)
+    directory.mkdir(0o700, parents=True, exist_ok=True)
     with lock(directory), _unfinished(directory):
-        with tempfile.TemporaryDirectory(prefix="fetched-", dir=directory) as temporary:
-            view = None
-            if not config.is_witness:
-                view = _begin_view(target, directory, planned, Path(temporary), progress)
-            try:
-                log = _read_events(target, config, planned, moment, view, Path(temporary), progress)
-            finally:
-                if view is not None:
-                    view.close()
+        view = None if config.is_witness else _begin_view(target, directory, planned, progress)
+        try:
+            log = _read_events(target, config, planned, moment, view, progress)
+        finally:
+            if view is not None:
+                view.close()
         founders = [Peer(each.name, each.host, each.port, each.witness) for each in config.members]
         used_us = max(planned.newest_us, time.time_ns() // 1000)
-        begin_cluster(SystemDisk(), str(directory / "journal"), log, config.cluster, founders, config.name, used_us)
-        return Restored(log.first_position, log.position, log.commit_ts, log.hash.hex())
+        journal = str(directory / "journal")
+        begin_cluster(SystemDisk(), journal, log, mark.timelines, config.cluster, founders, config.name, used_us)
+        return Restored(log.first_position, log.position, log.commit_ts, log.hash.hex(), log.timelines.number)
 
 
 @contextmanager
@@ -109,6 +107,7 @@ def _unfinished(directory: Path) -> Iterator[None]:
         if (directory / name).is_dir():
             shutil.rmtree(directory / name)
     yield
+    make_private(directory)
     _give_to_owner(directory)
     os.sync()  # everything is here, and on the disk, before the mark goes
     mark.unlink()
@@ -124,14 +123,12 @@ def _give_to_owner(directory: Path) -> None:
         os.chown(path, owner.st_uid, owner.st_gid)
 
 
-def _begin_view(target: SealedTarget, directory: Path, planned: Plan, temporary: Path, progress: Progress) -> View:
+def _begin_view(target: SealedTarget, directory: Path, planned: Plan, progress: Progress) -> View:
     """The tables as the base has them. A journal that does not begin with the first event keeps a copy of that (`storage.base`)."""
     path = directory / VIEW_NAME
     if planned.base is not None:
         path.mkdir()
-        with closing(base_files(target, planned.base, temporary, progress)) as files:
-            for name, file in files:
-                file.rename(path / name)
+        read_base(target, planned.base, path, progress)
         if planned.pieces[0].first > 1:
             copy_durably(path, directory / BASE_NAME)
     view = View(path, write_buffer_bytes=WRITE_BUFFER_BYTES)
@@ -147,7 +144,6 @@ def _read_events(
     planned: Plan,
     moment: Moment,
     view: View | None,
-    temporary: Path,
     progress: Progress,
 ) -> EventLog:
     """The event log up to the moment, durable and closed, its events also in the view."""
@@ -156,14 +152,14 @@ def _read_events(
     done, total = 0, sum([piece.byte_count for piece in pieces])
     while pieces:
         try:
-            with closing(fetched(target, [piece.name for piece in pieces], temporary)) as files:
+            with closing(fetched(target, [piece.name for piece in pieces], Path(config.data_directory))) as files:
                 for piece, file in zip(pieces, files, strict=True):
                     name = f"{target}/{piece.name}"
-                    header, records = read_piece(file, name)
-                    if reader is None:
-                        reader = _Reader(_begin_log(config, header), view, moment)
-                    reader.take(name, piece, records)
-                    file.unlink()
+                    with target.content(piece.name, file) as stream:
+                        header, records = read_piece(stream, name)
+                        if reader is None:
+                            reader = _Reader(_begin_log(config, header), view, moment)
+                        reader.take(name, piece, records)
                     done += piece.byte_count
                     progress("events", min(done, total), total)
             break

@@ -4,15 +4,19 @@
     restore  needs the secret one (AGE-SECRET-KEY-1…), which never has to be on a node before
 
 Each object is a file that `age --decrypt` can read, too. Its name is not encrypted: it says which events, and up to when.
+Objects are encrypted and decrypted as streams: only ciphertext is ever in a temporary file.
 """
 
 from __future__ import annotations
 
+import io
 import os
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, BinaryIO
 
 from deploy.backup.target import BackupError, Item, Target
 
@@ -65,17 +69,66 @@ def read_identities(file: Path | None) -> list[Any]:
         raise BackupError(f"{file} holds no secret key of age or SSH: {error}") from error
 
 
+@contextmanager
+def anonymous_file(folder: Path | None = None) -> Iterator[Path]:
+    """Make a temporary file without a directory entry, so that a killed process leaves nothing behind."""
+    with tempfile.TemporaryFile(dir=folder) as file:
+        yield Path(f"/proc/self/fd/{file.fileno()}")
+
+
+class _ChunkReader:
+    """A file-like reader of chunks. It keeps the chunks' exception, which pyrage would turn into one of its own."""
+
+    def __init__(self, chunks: Iterable[bytes]) -> None:
+        self._chunks = filter(None, chunks)
+        self._current = io.BytesIO()
+        self.error: Exception | None = None
+
+    def read(self, size: int) -> bytes:
+        if data := self._current.read(size):
+            return data
+        try:
+            self._current = io.BytesIO(next(self._chunks, b""))
+        except Exception as error:
+            self.error = error
+        return self._current.read(size)
+
+
+class _Writer:
+    """A file-like writer that keeps its error. pyrage buffers its output, and may drop an error of the last write."""
+
+    def __init__(self, stream: BinaryIO) -> None:
+        self._stream = stream
+        self.error: OSError | None = None
+
+    def write(self, data: bytes) -> int:
+        try:
+            return self._stream.write(data)
+        except OSError as error:
+            self.error = error
+            raise
+
+    def flush(self) -> None:
+        """Do nothing: the owner of the stream closes it."""
+
+
 class SealedTarget:
     """A target whose objects are encrypted on the way, and decrypted on the way back.
 
     Args:
-        recipients: who can read what is written from now on; nobody: it is not encrypted.
         identities: keys for what is read.
+
+    Attributes:
+        recipients: public keys that new objects are encrypted to; empty: they are not encrypted.
+
+    Raises:
+        BackupError: a recipient is no public key.
     """
 
-    def __init__(self, target: Target, recipients: Sequence[Any] = (), identities: Sequence[Any] = ()) -> None:
+    def __init__(self, target: Target, recipients: Sequence[str] = (), identities: Sequence[Any] = ()) -> None:
+        read_recipients(recipients)
         self._target = target
-        self._recipients = recipients
+        self.recipients = tuple(sorted({" ".join(key.split()[:2]) for key in recipients}))  # without SSH's comments
         self._identities = identities
 
     def __str__(self) -> str:
@@ -84,36 +137,65 @@ class SealedTarget:
     @property
     def suffix(self) -> str:
         """Of the names of what is written."""
-        return SUFFIX if self._recipients else ""
+        return SUFFIX if self.recipients else ""
 
-    def put(self, name: str, file: Path) -> None:
-        """Keep a copy of a file; its name ends with `suffix`. Raises BackupError."""
-        if not name.endswith(SUFFIX):
+    def put(self, name: str, chunks: Iterable[bytes]) -> None:
+        """Write an object, encrypted if its name ends with `SUFFIX`. Raises BackupError, OSError, and what `chunks` raises."""
+        with anonymous_file() as file:
+            with file.open("wb") as written:
+                if name.endswith(SUFFIX):
+                    self._encrypt(name, chunks, written)
+                else:
+                    written.writelines(chunks)
             self._target.put(name, file)
-            return
-        with tempfile.TemporaryDirectory(prefix="boreal-backup-") as temporary:
-            sealed = Path(temporary) / "sealed"
-            try:
-                _age().encrypt_file(str(file), str(sealed), self._recipients)
-            except (_age().EncryptError, OSError) as error:
-                raise BackupError(f"cannot encrypt {self}/{name}: {error}") from error
-            self._target.put(name, sealed)
 
-    def get(self, name: str, file: Path) -> None:
-        """See Target. Raises BackupError, also where there is no key for it."""
-        if not name.endswith(SUFFIX):
-            self._target.get(name, file)
-            return
-        if not self._identities:
-            raise BackupError(f"{self}/{name} is encrypted: its secret key is needed (--key FILE)")
-        sealed = file.with_name(f"{file.name}{SUFFIX}")
+    def _encrypt(self, name: str, chunks: Iterable[bytes], written: BinaryIO) -> None:
+        reader, writer = _ChunkReader(chunks), _Writer(written)
         try:
-            self._target.get(name, sealed)
-            _age().decrypt_file(str(sealed), str(file), self._identities)
-        except (_age().DecryptError, OSError) as error:
-            raise BackupError(f"cannot decrypt {self}/{name}: {error}") from error
-        finally:
-            sealed.unlink(missing_ok=True)
+            _age().encrypt_io(reader, writer, read_recipients(self.recipients))
+        except (_age().EncryptError, OSError) as error:
+            raise BackupError(f"cannot encrypt {self}/{name}: {error}") from error
+        if (failure := reader.error or writer.error) is not None:
+            raise failure
+
+    def download(self, name: str, file: Path) -> None:
+        """Write an object into a file as it is stored. Raises Missing, and BackupError, also if there is no key for it."""
+        if name.endswith(SUFFIX) and not self._identities:
+            raise BackupError(f"{self}/{name} is encrypted: its secret key is needed (--key FILE)")
+        self._target.get(name, file)
+
+    @contextmanager
+    def content(self, name: str, file: Path) -> Iterator[BinaryIO]:
+        """Open a downloaded object for reading, decrypted. Raises BackupError on exit if decryption has failed."""
+        if not name.endswith(SUFFIX):
+            with file.open("rb") as stream:
+                yield stream
+            return
+        read_end, write_end = os.pipe()
+        with ThreadPoolExecutor(1) as thread:
+            decrypted = thread.submit(self._decrypt, name, file, write_end)
+            try:
+                with os.fdopen(read_end, "rb") as stream:
+                    yield stream
+            finally:
+                decrypted.result()  # a failed decryption is the cause of whatever the reader has raised
+
+    def _decrypt(self, name: str, file: Path, descriptor: int) -> None:
+        """Decrypt into a pipe. The reader may close it early."""
+        with suppress(BrokenPipeError), os.fdopen(descriptor, "wb") as pipe, file.open("rb") as sealed:
+            writer = _Writer(pipe)
+            try:
+                _age().decrypt_io(sealed, writer, self._identities)
+            except (_age().DecryptError, OSError) as error:
+                if not isinstance(writer.error, BrokenPipeError):
+                    raise BackupError(f"cannot decrypt {self}/{name}: {error}") from error
+
+    def read(self, name: str) -> bytes:
+        """Return the content of a small object. Raises Missing, BackupError."""
+        with anonymous_file() as file:
+            self.download(name, file)
+            with self.content(name, file) as stream:
+                return stream.read()
 
     def items(self, folder: str) -> list[Item]:
         """See Target."""

@@ -12,9 +12,9 @@ from __future__ import annotations
 
 import hashlib
 import logging
-import tempfile
 import time
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -35,16 +35,18 @@ from deploy.backup.catalogue import (
     superfluous,
 )
 from deploy.backup.journalreader import JournalReader, Place
-from deploy.backup.pieces import BYTES_MAX, write_piece
-from deploy.backup.sealing import SealedTarget
-from deploy.backup.target import BackupError, OtherHistory, Removed
+from deploy.backup.pieces import BYTES_MAX, next_piece, piece_bytes
+from deploy.backup.sealing import SUFFIX, SealedTarget
+from deploy.backup.target import BackupError, Item, OtherHistory, OtherRecipients, Removed
 from deploy.control import ControlError, ask_position, borrow_checkpoint, read_control_file
+from journal.log.timelines import Timelines
 from storage.base import CACHE_BYTES
 from storage.view import View
 
 logger = logging.getLogger(__name__)
 
 FORMAT = 1
+CHUNK_BYTES = 1 << 20
 MERGED_MIN = 8
 BEHIND_SECONDS_MAX = 600.0
 BEHIND_POLL_SECONDS = 0.1
@@ -54,11 +56,25 @@ BASE_BYTES_MIN = 64 << 20
 """What so many bytes of events have changed is replayed as fast as a base is copied."""
 
 
-class Mark(msgspec.Struct):
-    """What says that a target holds a backup."""
+class Mark(msgspec.Struct, forbid_unknown_fields=True):
+    """What says that a target holds a backup.
+
+    Attributes:
+        recipients: the public keys that every new object must be encrypted to; empty: it is not encrypted.
+        timelines: the restores that led to the database.
+        sha256: of the other fields; empty in marks from before there were recipients and timelines.
+    """
 
     format: int
     database: str
+    recipients: tuple[str, ...] = ()
+    timelines: Timelines = Timelines()
+    sha256: str = ""
+
+    def with_checksum(self) -> Mark:
+        """Return the mark with the checksum that it should have."""
+        content = msgspec.json.encode(msgspec.structs.replace(self, sha256=""))
+        return msgspec.structs.replace(self, sha256=hashlib.sha256(content).hexdigest())
 
 
 class BaseFile(msgspec.Struct):
@@ -110,10 +126,31 @@ class Taker:
             self._is_known = False
             return
         if mark is None:
-            put_json(self._target, MARK, Mark(FORMAT, database))
+            put_json(
+                self._target,
+                MARK,
+                Mark(FORMAT, database, self._target.recipients, self._reader.timelines()).with_checksum(),
+            )
         elif mark.database != database:
             raise OtherHistory(
                 f"{self._target} holds the backup of {mark.database!r}, and this is {database!r}: it needs a target of its own, also if it was restored from that one"
+            )
+
+    def _agree_on_recipients(self, items: Sequence[Item]) -> None:
+        """Encrypt to the recipients that the target remembers, or make it remember ours. Raises OtherRecipients."""
+        target, mark = self._target, _decode_mark(self._target)
+        if mark.recipients and target.recipients not in ((), mark.recipients):
+            raise OtherRecipients(
+                f"{target} is encrypted to {', '.join(mark.recipients)}: give exactly these keys with --encrypt-to, "
+                "or use a new target for other keys"
+            )
+        if mark.recipients:
+            target.recipients = mark.recipients
+        elif target.recipients:
+            put_json(target, MARK, msgspec.structs.replace(mark, recipients=target.recipients).with_checksum())
+        elif any(item.name.endswith(SUFFIX) for item in items):
+            raise OtherRecipients(
+                f"{target} is encrypted, but does not record its keys yet: give them once with --encrypt-to"
             )
 
     @property
@@ -132,17 +169,15 @@ class Taker:
             self._look()
         count = 0
         place = self._begin()
-        with tempfile.TemporaryDirectory(prefix="boreal-backup-") as temporary:
-            file = Path(temporary) / "piece"
-            while place is not None and (written := write_piece(self._reader, place, file)) is not None:
-                piece, end = written
-                self._put(piece, file)
-                self._places[piece.first] = place
-                self._place = place = end
-                count += piece.last - piece.first + 1
-                self._merge(file)
-                if piece.byte_count < BYTES_MAX:
-                    break
+        while place is not None and (found := next_piece(self._reader, place)) is not None:
+            piece, end = found
+            self._put(piece, place, end)
+            self._places[piece.first] = place
+            self._place = place = end
+            count += piece.last - piece.first + 1
+            self._merge()
+            if piece.byte_count < BYTES_MAX:
+                break
         return count
 
     def advance_to_now(self) -> int:
@@ -165,7 +200,9 @@ class Taker:
     # ---- where to go on ---------------------------------------------------------------------------------------------
 
     def _look(self) -> None:
-        self._catalogue = read_catalogue(self._target.items(EVENTS) + self._target.items(BASES))
+        items = self._target.items(EVENTS) + self._target.items(BASES)
+        self._agree_on_recipients(items)
+        self._catalogue = read_catalogue(items)
         self._looked = time.monotonic()
         self._tidy()
 
@@ -197,14 +234,16 @@ class Taker:
             return None
         return place
 
-    def _put(self, piece: Piece, file: Path) -> None:
+    def _put(self, piece: Piece, begin: Place, end: Place) -> None:
+        if not self._target.recipients:
+            self._agree_on_recipients(())  # another member may have turned encryption on
         piece = piece._replace(name=piece_name(piece, self._target.suffix))
-        self._target.put(piece.name, file)
+        self._target.put(piece.name, piece_bytes(self._reader, begin, end))
         self._catalogue.pieces[:] = [each for each in self._catalogue.pieces if each.name != piece.name] + [piece]
 
     # ---- fewer and larger pieces ------------------------------------------------------------------------------------
 
-    def _merge(self, file: Path) -> None:
+    def _merge(self) -> None:
         """Put one piece in the place of many small ones, made of the journal, while that has their events."""
         while run := mergeable(self._catalogue.pieces):
             first, last = run[0].first, run[-1].last
@@ -214,10 +253,10 @@ class Taker:
                 return
             if place.position != first - 1 or short_hash(place.hash) != run[0].before:
                 return  # another member has begun it elsewhere
-            written = write_piece(self._reader, place, file, through=last)
-            if written is None or written[0].last != last:
+            found = next_piece(self._reader, place, through=last)
+            if found is None or found[0].last != last:
                 return
-            self._put(written[0], file)
+            self._put(found[0], place, found[1])
             self._tidy()
 
     def _tidy(self) -> None:
@@ -262,13 +301,15 @@ class Taker:
             finally:
                 view.close()
             folder = base_folder(position, commit_ts, time.time_ns())
-            files = []
+            self._agree_on_recipients(())
+            files, suffix = [], self._target.suffix
             for file in sorted(path.iterdir()):
-                self._target.put(f"{folder}/{file.name}{self._target.suffix}", file)
                 with file.open("rb") as opened:
+                    self._target.put(f"{folder}/{file.name}{suffix}", iter(partial(opened.read, CHUNK_BYTES), b""))
+                    opened.seek(0)
                     digest = hashlib.file_digest(opened, "sha256").hexdigest()
                 files.append(BaseFile(file.name, file.stat().st_size, digest))
-            manifest = f"{folder}/{MANIFEST}{self._target.suffix}"
+            manifest = f"{folder}/{MANIFEST}{suffix}"
             put_json(self._target, manifest, manifest_of(files))
         base = Base(position, commit_ts, folder, manifest, sum([file.byte_count for file in files]))
         self._catalogue.bases.append(base)
@@ -298,10 +339,7 @@ def mergeable(pieces: Sequence[Piece]) -> list[Piece]:
 
 def put_json(target: SealedTarget, name: str, content: object) -> None:
     """Write an object that people can read. Raises BackupError."""
-    with tempfile.TemporaryDirectory(prefix="boreal-backup-") as temporary:
-        file = Path(temporary) / "json"
-        file.write_bytes(msgspec.json.format(msgspec.json.encode(content)))
-        target.put(name, file)
+    target.put(name, [msgspec.json.format(msgspec.json.encode(content))])
 
 
 def read_mark(target: SealedTarget) -> Mark | None:
@@ -311,13 +349,16 @@ def read_mark(target: SealedTarget) -> Mark | None:
         return None
     if MARK not in [item.name for item in items]:
         raise BackupError(f"{target} holds {items[0].name}, and no backup of Boreal's ({MARK})")
-    with tempfile.TemporaryDirectory(prefix="boreal-backup-") as temporary:
-        file = Path(temporary) / MARK
-        target.get(MARK, file)
-        try:
-            mark = msgspec.json.decode(file.read_bytes(), type=Mark)
-        except msgspec.MsgspecError as error:
-            raise BackupError(f"{target}/{MARK} is damaged: {error}") from error
+    return _decode_mark(target)
+
+
+def _decode_mark(target: SealedTarget) -> Mark:
+    try:
+        mark = msgspec.json.decode(target.read(MARK), type=Mark)
+    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+        raise BackupError(f"{target}/{MARK} is damaged: {error}") from error
+    if mark.sha256 and mark != mark.with_checksum():
+        raise BackupError(f"{target}/{MARK} is damaged: checksum mismatch")
     if mark.format != FORMAT:
         raise BackupError(f"{target}/{MARK}: format {mark.format}, known is {FORMAT}")
     return mark

@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 
 RETRY_SECONDS = 30
 """How long a request is repeated that an object store does not answer."""
+UPLOADS_MAX = 4
+"""Parts of 5 MB that are in memory at once."""
 _UNFINISHED = ".unfinished-"
 
 
@@ -42,6 +44,10 @@ class Removed(BackupError):
 
 class OtherHistory(BackupError):
     """The target's events are not the journal's."""
+
+
+class OtherRecipients(BackupError):
+    """The target is encrypted, and the keys that were given are not its keys."""
 
 
 class Item(NamedTuple):
@@ -96,8 +102,11 @@ class DirectoryTarget:
         target = self._path / name
         unfinished = target.with_name(f"{_UNFINISHED}{uuid.uuid4().hex}")
         try:
-            target.parent.mkdir(parents=True, exist_ok=True)
+            self._path.mkdir(0o700, parents=True, exist_ok=True)
+            for folder in reversed(Path(name).parents):
+                (self._path / folder).mkdir(0o700, exist_ok=True)
             try:
+                unfinished.touch(0o600)
                 shutil.copyfile(file, unfinished)
                 with unfinished.open("rb") as copied:
                     os.fsync(copied.fileno())
@@ -167,7 +176,7 @@ class BucketTarget:
     def put(self, name: str, file: Path) -> None:
         """See Target."""
         try:
-            self._obstore.put(self._store, name, file)
+            self._obstore.put(self._store, name, file, max_concurrency=UPLOADS_MAX)
         except (self._obstore.exceptions.BaseError, OSError) as error:
             raise BackupError(f"cannot write {self._address}/{name}: {_first_line(error)}") from error
 

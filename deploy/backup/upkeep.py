@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-import tempfile
 import time
 from collections.abc import Callable
 from contextlib import closing
 from itertools import pairwise
-from pathlib import Path
-from typing import NamedTuple
+from typing import BinaryIO, NamedTuple
 
 from deploy.backup.catalogue import EVENTS, Base, Catalogue, Piece, begun_ns, chain_to, read_catalogue, short_hash
-from deploy.backup.fetching import base_files, fetched
+from deploy.backup.fetching import fetched, read_base
 from deploy.backup.pieces import read_piece
-from deploy.backup.sealing import SealedTarget
+from deploy.backup.sealing import SUFFIX, SealedTarget
 from deploy.backup.taking import read_mark
 from deploy.backup.target import BackupError, Missing
 from journal.errors import CorruptData
@@ -40,6 +38,14 @@ def read_backup(target: SealedTarget) -> Catalogue:
     return read_catalogue(target.items(""))
 
 
+def encryption_state(catalogue: Catalogue) -> tuple[int, int]:
+    """Count the pieces, bases and files of unfinished bases: (encrypted, not encrypted)."""
+    names = [each.name for each in catalogue.pieces] + [each.name for each in catalogue.remains]
+    names += [base.manifest for base in catalogue.bases]
+    encrypted_count = sum(name.endswith(SUFFIX) for name in names)
+    return encrypted_count, len(names) - encrypted_count
+
+
 def spans(catalogue: Catalogue) -> list[Span]:
     """What can be restored; more than one where events are missing in between."""
     found: list[Span] = []
@@ -63,22 +69,19 @@ def verify(target: SealedTarget, progress: Callable[[str, int, int], None]) -> C
         CorruptData, BackupError: naming the first object that is damaged, or cannot be read.
     """
     proven: set[str] = set()
-    with tempfile.TemporaryDirectory(prefix="boreal-backup-") as temporary:
-        while True:
-            # The backup may go on meanwhile: a piece can go whose events are in another one.
-            catalogue = read_backup(target)
-            pieces = [piece for piece in catalogue.pieces if piece.name not in proven]
-            try:
-                _prove_all(target, pieces, proven, Path(temporary), progress)
-                break
-            except Missing:
-                listed = {item.name for item in target.items(EVENTS)}
-                if all(piece.name in listed for piece in pieces):
-                    raise
-        for base in catalogue.bases:
-            with closing(base_files(target, base, Path(temporary), progress)) as copies:
-                for _, copy in copies:
-                    copy.unlink()
+    while True:
+        # The backup may go on meanwhile: a piece can go whose events are in another one.
+        catalogue = read_backup(target)
+        pieces = [piece for piece in catalogue.pieces if piece.name not in proven]
+        try:
+            _prove_all(target, pieces, proven, progress)
+            break
+        except Missing:
+            listed = {item.name for item in target.items(EVENTS)}
+            if all(piece.name in listed for piece in pieces):
+                raise
+    for base in catalogue.bases:
+        read_base(target, base, None, progress)
     for earlier, later in pairwise(spans(catalogue)):
         raise CorruptData(f"{target} lacks events between the positions {earlier.last} and {later.first}")
     return catalogue
@@ -88,22 +91,21 @@ def _prove_all(
     target: SealedTarget,
     pieces: list[Piece],
     proven: set[str],
-    temporary: Path,
     progress: Callable[[str, int, int], None],
 ) -> None:
     done, total = 0, sum([piece.byte_count for piece in pieces])
-    with closing(fetched(target, [piece.name for piece in pieces], temporary)) as files:
+    with closing(fetched(target, [piece.name for piece in pieces])) as files:
         for piece, file in zip(pieces, files, strict=True):
-            prove(piece, file, f"{target}/{piece.name}")
+            with target.content(piece.name, file) as stream:
+                prove(piece, stream, f"{target}/{piece.name}")
             proven.add(piece.name)
-            file.unlink()
             done += piece.byte_count
             progress("events", done, total)
 
 
-def prove(piece: Piece, file: Path, name: str) -> None:
-    """Raise CorruptData if a file is not the piece that its name tells of."""
-    header, records = read_piece(file, name)
+def prove(piece: Piece, stream: BinaryIO, name: str) -> None:
+    """Raise CorruptData if a stream is not the piece that its name tells of."""
+    header, records = read_piece(stream, name)
     position, previous = header.next_position - 1, header.previous_hash
     begins = position + 1, short_hash(previous)
     for record in records:

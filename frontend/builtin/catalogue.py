@@ -146,6 +146,7 @@ SYS_PROCS = (
     Proc(15503, "sys.drop_webhook", "f", 0, True, False, "v", 1, 0, 2278, (25,), None, None, ("name",), "", None),
     Proc(15504, "sys.resend_webhook_failures", "f", 0, True, False, "v", 1, 0, 20, (25,), None, None, ("name",), "", None),
     Proc(15505, "sys.wait_for_job", "f", 0, True, False, "v", 1, 0, 16, (25,), None, None, ("job_id",), "", None),
+    Proc(15508, "sys.resume_webhook", "f", 0, True, False, "v", 1, 0, 2278, (25,), None, None, ("name",), "", None),
 )  # fmt: skip
 """Functions of Boreal's own."""
 

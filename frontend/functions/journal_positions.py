@@ -15,7 +15,6 @@ from frontend.context import Context
 _CONTROL_VERSION = 1300
 _CATALOG_VERSION = 202307071
 _SEGMENT_BITS = 24
-_TIMELINE = 1
 
 
 @scalar(
@@ -43,21 +42,21 @@ def _segment(lsn: int) -> int:
     return max(lsn - 1, 0) >> _SEGMENT_BITS
 
 
-@scalar("pg_walfile_name(pg_lsn)")
-def pg_walfile_name(lsn: int) -> str:
+@scalar("pg_walfile_name(pg_lsn)", context=True)
+def pg_walfile_name(context: Context, lsn: int) -> str:
     segment = _segment(lsn)
-    return f"{_TIMELINE:08X}{segment >> 8:08X}{segment & 0xFF:08X}"
+    return f"{context.system.control().timeline:08X}{segment >> 8:08X}{segment & 0xFF:08X}"
 
 
-@scalar("pg_walfile_name_offset(pg_lsn)")
-def pg_walfile_name_offset(lsn: int) -> tuple[str, int]:
-    return pg_walfile_name(lsn), lsn & ((1 << _SEGMENT_BITS) - 1)
+@scalar("pg_walfile_name_offset(pg_lsn)", context=True)
+def pg_walfile_name_offset(context: Context, lsn: int) -> tuple[str, int]:
+    return pg_walfile_name(context, lsn), lsn & ((1 << _SEGMENT_BITS) - 1)
 
 
-@set_returning("pg_walfile_name_offset(pg_lsn)")
-def pg_walfile_name_offset_row(lsn: int) -> Iterable[tuple[str, int]]:
+@set_returning("pg_walfile_name_offset(pg_lsn)", context=True)
+def pg_walfile_name_offset_row(context: Context, lsn: int) -> Iterable[tuple[str, int]]:
     """The same in FROM."""
-    return (pg_walfile_name_offset(lsn),)
+    return (pg_walfile_name_offset(context, lsn),)
 
 
 @set_returning("pg_control_system()", context=True)
@@ -72,7 +71,16 @@ def pg_control_checkpoint(context: Context) -> Iterator[tuple[Any, ...]]:
     """Everything in the journal is as durable as behind a checkpoint. There are no counters that could run out: what tells of them is NULL."""
     control = context.system.control()
     lsn = control.end_lsn
-    yield lsn, lsn, pg_walfile_name(lsn), _TIMELINE, _TIMELINE, False, *[None] * 11, control.committed_at
+    yield (
+        lsn,
+        lsn,
+        pg_walfile_name(context, lsn),
+        control.timeline,
+        control.timeline,
+        False,
+        *[None] * 11,
+        control.committed_at,
+    )
 
 
 @scalar(

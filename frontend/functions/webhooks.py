@@ -32,3 +32,9 @@ def drop_webhook(context: Context, name: str) -> Generator[float, None, None]:
 def resend_webhook_failures(context: Context, name: str) -> Generator[float, None, int]:
     """Have everything sent once more that a webhook did not get. Returns how many messages that are."""
     return int((yield from context.system.change_webhooks("resend_webhook_failures", name)))
+
+
+@scalar("sys.resume_webhook(text)", context=True, blocking=True)
+def resume_webhook(context: Context, name: str) -> Generator[float, None, None]:
+    """Resume a webhook that a [restore](../backups.md#afterwards) has paused, from the position it has in the backup."""
+    yield from context.system.change_webhooks("resume_webhook", name)

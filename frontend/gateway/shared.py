@@ -64,6 +64,7 @@ from frontend.types.registry import is_known_type, type_by_oid
 from frontend.wire.access_rules import AccessRule, FaultyLine, NameMapping
 from journal.event import Proposal, Provenance, Verdict
 from journal.histogram import Histogram
+from journal.log.timelines import Timelines
 from journal.proposals.large_transaction import Chunk
 from storage.catalog import MaterializedView
 from storage.spilled import Overflow
@@ -274,6 +275,11 @@ class Gateway:
         self.name_mappings: Callable[[], list[NameMapping | FaultyLine]] = list
         self.system_identifier = int.from_bytes(hashlib.sha256(cluster.encode()).digest()[:8], "big") >> 1
         self.facts: dict[str, Callable[[], str]] = {name: partial(str, value) for name, value in facts.items()}
+
+    @property
+    def timelines(self) -> Timelines:
+        """The restores that led to this database."""
+        return self.stream.log.timelines if self.stream is not None else Timelines()
 
     def counts_of(self, database: int) -> DatabaseCounts:
         """Of one database, by its OID."""

@@ -92,7 +92,7 @@ class Couriers:
         """One courier for each webhook that there is, and none for others."""
         wanted = {}
         if self._is_in_charge() and not self._gateway.draining:
-            slots = self._slots.all()
+            slots = [slot for slot in self._slots.all() if not slot.is_paused]
             wanted = {(slot.name, slot.created_us): slot for slot in slots if slot.plugin == PLUGIN and not slot.lost}
         for key in self._working.keys() - wanted.keys():
             self._working.pop(key).cancel()

@@ -138,7 +138,7 @@ def find_begin(tail: Tail, text: str, now_us: int, *, snapshot: bool, is_current
         is_current: this node has everything that a client can have heard of.
 
     Raises:
-        Refusal: 22023, there is none, or it lies ahead; 57P03, this node may not have it yet; 72000, what follows is not retained.
+        Refusal: 22023, there is none, or it lies ahead or on another timeline; 57P03, this node may not have it yet; 72000, what follows is not retained.
     """
     log = tail.log
     newest_lsn = log.lsn  # has the log take in what waits for it
@@ -149,9 +149,16 @@ def find_begin(tail: Tail, text: str, now_us: int, *, snapshot: bool, is_current
         elif text == "beginning":
             position = oldest_position(tail)
         elif (cursor := parse_cursor(text)) is not None:
+            if (lsn := log.timelines.translate(cursor.lsn)) is None:
+                raise _invalid(
+                    f"{text} is not in the history of this database, which was restored from a backup "
+                    f"(timeline {log.timelines.number})",
+                    "Discard the consumer's data and cursor, and start again with snapshot=true.",
+                )
+            cursor = cursor._replace(lsn=lsn)
             if cursor.lsn > newest_lsn:
                 raise _ahead(text, f"the newest LSN is {format_lsn(newest_lsn)}", is_current)
-            position = position_behind(log, max(cursor.lsn + 1, FIRST_LSN))
+            position = position_behind(log, max(cursor.lsn + 1, FIRST_LSN + log.timelines.offset))
         elif text.isascii() and text.isdigit():
             if len(text) > 18 or int(text) > log.position:
                 raise _ahead(f"position {text}", f"the newest is {log.position}", is_current)

@@ -100,7 +100,12 @@ class SessionInformation:
             control: Control = copy.ask("system", "control")
             return control
         log = self._written_log()
-        return Control(self._client.gateway.system_identifier, log.lsn, log.commit_ts + UNIX_EPOCH_MICROSECONDS)
+        return Control(
+            self._client.gateway.system_identifier,
+            log.lsn,
+            log.commit_ts + UNIX_EPOCH_MICROSECONDS,
+            log.timelines.number,
+        )
 
     def oldest_position(self) -> int:
         """The first transaction that this node's journal still has."""

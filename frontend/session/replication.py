@@ -24,7 +24,7 @@ from frontend.sql.parser import syntax_commands
 from frontend.stream import commands
 from frontend.stream.cursors import format_lsn
 from frontend.stream.output_options import PLUGIN, output_of
-from frontend.stream.slots import snapshot_name
+from frontend.stream.slots import other_timeline, snapshot_name
 from frontend.types import oids
 from frontend.wire import messages
 from frontend.wire.rowencoder import compile_row_encoder
@@ -114,7 +114,8 @@ class ReplicationSession(Session):
 
     def _identify(self) -> Steps[None]:
         database = self.connection.startup.database if self.connection.startup.replication == "database" else None
-        row = (str(self.gateway.system_identifier), 1, format_lsn((yield from self.slots.end())), database)
+        end = yield from self.slots.end()
+        row = (str(self.gateway.system_identifier), self.gateway.timelines.number, format_lsn(end), database)
         names = ("systemid", "timeline", "xlogpos", "dbname")
         self._answer_row(names, (oids.TEXT, oids.INT8, oids.TEXT, oids.TEXT), row, "IDENTIFY_SYSTEM")
 
@@ -161,10 +162,14 @@ class ReplicationSession(Session):
             raise SqlError("25001", "START_REPLICATION cannot run inside a transaction block")
         self.gateway.slots.require_free(self.gateway.slots.require(command.name), self.slots.process_id)
         output = output_of(command.options, command.name)
+        start_lsn, timelines = self.slots.on_timeline(command.lsn), self.gateway.timelines
+        # PostgreSQL waits for a future LSN. After a restore it more likely comes from another restore of the backup.
+        if timelines.branches and start_lsn > (yield from self.slots.end()):
+            raise other_timeline(command.lsn, timelines)
         slot = yield from self.slots.hold(command.name)
         self.connection.send(messages.message(b"W", b"\0\0\0"))
         self.connection.begin_copy_in()
-        self.sender = Sender(self.slots, self.settings, slot, max(command.lsn, slot.confirmed_lsn), output)
+        self.sender = Sender(self.slots, self.settings, slot, max(start_lsn, slot.confirmed_lsn), output)
 
     def copy_data(self, data: bytes) -> None:
         """What the client says while it is sent to."""

@@ -120,7 +120,7 @@ class SlotFunctions:
         if not lsn:
             raise SqlError("XX000", "invalid target WAL LSN")
         self._usable(name)
-        wanted = min(lsn, (yield from self._session.end()))
+        wanted = min(self._session.on_timeline(lsn), (yield from self._session.end()))
         if wanted < slot.confirmed_lsn:
             minimum = format_lsn(slot.confirmed_lsn)
             raise SqlError("55000", f"cannot advance replication slot to {format_lsn(wanted)}, minimum is {minimum}")
@@ -149,6 +149,7 @@ class SlotFunctions:
         slot = self._usable(name)
         require_database(slot, self._session.database)
         output = output_of(options, name)
+        upto_lsn = None if upto_lsn is None else self._session.on_timeline(upto_lsn)
         end = yield from self._session.end()
         self._client.limits.refresh()
         try:

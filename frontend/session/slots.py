@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from frontend.errors import SqlError
 from frontend.information import Steps
 from frontend.stream.output_options import PLUGIN
-from frontend.stream.slots import Done, Point, Slot, point_now
+from frontend.stream.slots import Done, Point, Slot, other_timeline, point_now
 from journal.event import Verdict
 
 if TYPE_CHECKING:
@@ -65,6 +65,13 @@ class SessionSlots:
     def process_id(self) -> int:
         """Of this session."""
         return self.connection.startup.process_id
+
+    def on_timeline(self, lsn: int) -> int:
+        """Translate a consumer's LSN to the current timeline; 55000 if it lies beyond the branch point of a restore."""
+        translated = self.gateway.timelines.translate(lsn)
+        if translated is None:
+            raise other_timeline(lsn, self.gateway.timelines)
+        return translated
 
     # ── waiting ────────────────────────────────────────────────────────────────────────────────────────────────────
 

@@ -20,7 +20,7 @@ from frontend.isolation.transaction import DELETE, INSERT, UNCHECKED, UPDATE, Tr
 from frontend.session.clock import POSTGRES_EPOCH_US
 from frontend.stream.changes import TableName
 from frontend.stream.selection import parse_tables
-from frontend.stream.slots import Slot, decode_slot, encode_slot, existing, guard_key, slot_key
+from frontend.stream.slots import Slot, decode_slot, encode_slot, existing, guard_key, lost, slot_key
 from frontend.stream.webhooks import (
     FAILURES_MAX,
     PLUGIN,
@@ -43,6 +43,8 @@ if TYPE_CHECKING:
 
 Rows = Iterator[WebhookRow]
 FailureRows = Iterator[WebhookFailureRow]
+
+PAUSED = "paused because the database was restored from a backup; sys.resume_webhook resumes it"
 
 
 def change(client: Client, function: str, lsn: int, name: str, *arguments: str | int) -> str | int:
@@ -106,7 +108,7 @@ def _create(
 
 
 def _drop(client: Client, transaction: Transaction, lsn: int, name: str) -> str:
-    _require(transaction, name)
+    _require(client, transaction, name)
     _delete_failures(transaction, name)
     key = slot_key(name)
     is_own = transaction.writes.get(key, (b"", UNCHECKED))[1] == INSERT
@@ -115,17 +117,27 @@ def _drop(client: Client, transaction: Transaction, lsn: int, name: str) -> str:
 
 
 def _resend(client: Client, transaction: Transaction, lsn: int, name: str) -> int:
-    _require(transaction, name)
+    _require(client, transaction, name)
     failures = _failures(transaction, name)
     for failure in failures:
         transaction.put(failure_key(failure), encode_failure(msgspec.structs.replace(failure, is_due=True)), UPDATE)
     return len(failures)
 
 
+def _resume(client: Client, transaction: Transaction, lsn: int, name: str) -> str:
+    slot = _require(client, transaction, name)
+    if slot.lost:
+        raise lost(slot)
+    if slot.is_paused:
+        transaction.put(slot_key(name), encode_slot(msgspec.structs.replace(slot, is_paused=False)), UNCHECKED)
+    return ""
+
+
 _FUNCTIONS: dict[str, Callable[..., str | int]] = {
     "create_webhook": _create,
     "drop_webhook": _drop,
     "resend_webhook_failures": _resend,
+    "resume_webhook": _resume,
 }
 
 
@@ -137,9 +149,9 @@ def _require_tables(client: Client, names: Iterable[TableName]) -> None:
             raise SqlError("42P01", f'table "{schema_name}.{name}" does not exist')
 
 
-def _require(transaction: Transaction, name: str) -> Slot:
+def _require(client: Client, transaction: Transaction, name: str) -> Slot:
     value = transaction.get(slot_key(name))
-    if value is None or (slot := decode_slot(value)).plugin != PLUGIN:
+    if value is None or (slot := decode_slot(value, client.gateway.timelines)).plugin != PLUGIN:
         raise SqlError("42704", f'webhook "{name}" does not exist')
     return slot
 
@@ -166,7 +178,7 @@ def rows(client: Client) -> Rows:
     """List the webhooks that the session's transaction sees, by name."""
     for slot in _webhooks(client):
         hook = decode_webhook(slot.definition)
-        error = slot.lost or hook.error
+        error = slot.lost or (PAUSED if slot.is_paused else hook.error)
         yield WebhookRow(
             slot.name, hook.url, hook.tables, hook.form, slot.owner, slot.confirmed_lsn, hook.attempts, error
         )
@@ -181,7 +193,7 @@ def failure_rows(client: Client) -> FailureRows:
 
 
 def _webhooks(client: Client) -> list[Slot]:
-    slots = map(decode_slot, _values(_reader(client), slot_key("")))
+    slots = [decode_slot(value, client.gateway.timelines) for value in _values(_reader(client), slot_key(""))]
     return [slot for slot in slots if slot.plugin == PLUGIN]
 
 

@@ -26,9 +26,11 @@ import msgspec
 from frontend.errors import SqlError
 from frontend.isolation.verdicts import refusal
 from frontend.stream.commands import NAME_BYTES_MAX
+from frontend.stream.cursors import format_lsn
 from frontend.stream.tail import Tail
 from journal.event import NO_PROVENANCE, Outcome, Proposal, Provenance, Verdict, Write, WriteKind
 from journal.log.places import lsn_of
+from journal.log.timelines import Timelines
 from storage import keys
 from storage.catalog import DATABASE_OID
 from storage.messages import SLOTS_STORAGE_ID
@@ -56,6 +58,7 @@ class Slot(msgspec.Struct, array_like=True, frozen=True):
         lost: why it cannot be used any more; "": it can.
         database: OID of the one whose changes it is for.
         is_temporary: dropped with the session that made it, which `node` and `pid` name.
+        is_paused: a webhook that sends nothing until `sys.resume_webhook` is called.
     """
 
     name: str
@@ -69,6 +72,7 @@ class Slot(msgspec.Struct, array_like=True, frozen=True):
     is_temporary: bool = False
     definition: bytes = b""
     database: int = DATABASE_OID
+    is_paused: bool = False
 
     @property
     def is_active(self) -> bool:
@@ -77,7 +81,22 @@ class Slot(msgspec.Struct, array_like=True, frozen=True):
 
 
 encode_slot = msgspec.msgpack.Encoder().encode
-decode_slot = msgspec.msgpack.Decoder(Slot).decode
+_decode = msgspec.msgpack.Decoder(Slot).decode
+
+
+def decode_slot(value: bytes, timelines: Timelines) -> Slot:
+    """Decode a slot's row as the current timeline sees it.
+
+    The consumer of a slot from before a restore may have received transactions that the restore discarded. Such a slot
+    is lost, and such a webhook is paused. The row's LSN tells its timeline, so a restore need not change any row.
+    """
+    slot = _decode(value)
+    if slot.confirmed_lsn >= timelines.offset:
+        return slot
+    lsn = timelines.translate(slot.confirmed_lsn)
+    if slot.definition and lsn is not None:
+        return msgspec.structs.replace(slot, confirmed_lsn=lsn, is_paused=True)
+    return msgspec.structs.replace(slot, lost=slot.lost or "The database was restored from a backup")
 
 
 def slot_key(name: str) -> bytes:
@@ -115,6 +134,9 @@ class Node(Protocol):
 
     @property
     def node_id(self) -> int: ...
+
+    @property
+    def timelines(self) -> Timelines: ...
 
 
 Done = Callable[[SqlError | Verdict], None]
@@ -187,7 +209,7 @@ class Slots:
         scan = view.store.scan(_PREFIX, keys.successor(_PREFIX), view.snapshot)
         found = []
         while not scan.done:
-            found += [decode_slot(value) for _, value in scan.fetch(SLOTS_MAX)]
+            found += [decode_slot(value, self._node.timelines) for _, value in scan.fetch(SLOTS_MAX)]
         return found
 
     def find(self, name: str) -> Slot | None:
@@ -202,7 +224,7 @@ class Slots:
     def _stored(self, name: str) -> Slot | None:
         view = self._node.view
         value = view.store.get(slot_key(name), view.snapshot)
-        return decode_slot(value) if value else None
+        return decode_slot(value, self._node.timelines) if value else None
 
     def require(self, name: str) -> Slot:
         """The slot of this name; 42704 where there is none."""
@@ -452,6 +474,17 @@ def require_database(slot: Slot, database: int) -> None:
 def lost(slot: Slot) -> SqlError:
     """55000, in the words by which consumers know that they have to begin anew."""
     return removed(slot.confirmed_lsn, f"{slot.lost}.", "Drop the slot, and begin with a new one and a new snapshot.")
+
+
+def other_timeline(lsn: int, timelines: Timelines) -> SqlError:
+    """Build the error 55000 for an LSN that is not in the history of a restored database."""
+    return SqlError(
+        "55000",
+        f"requested starting point {format_lsn(lsn)} is not in this server's history",
+        detail=f"The database was restored from a backup and is on timeline {timelines.number}. "
+        "The consumer may have transactions that this timeline does not have.",
+        hint="Discard the consumer's data and position, and start again with a new snapshot.",
+    )
 
 
 def removed(lsn: int, detail: str, hint: str | None = None) -> SqlError:

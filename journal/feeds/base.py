@@ -25,7 +25,7 @@ from typing import Protocol
 import msgspec
 
 from journal.environment import Disk, DiskFile
-from journal.errors import CorruptData, NodeFatal
+from journal.errors import CorruptData, RestartWanted
 from journal.log.eventsegments import SegmentHeader
 
 PIECE_BYTES = 128 << 10
@@ -57,7 +57,7 @@ class BaseEnd(msgspec.Struct, array_like=True, tag=5):
     beginning: SegmentHeader
 
 
-class BaseReceived(NodeFatal):
+class BaseReceived(RestartWanted):
     """The base is here. The node has to start again, and begins with it."""
 
 

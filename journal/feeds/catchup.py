@@ -202,6 +202,7 @@ class CatchUp:
                     if message.leads and spares_leader:
                         logger.info("%s leads: another member is asked first", peer.name)
                         return False
+                    adopt_timelines(events, message)
                     continue
                 if isinstance(message, FeedRecords):
                     self._take(peer, message)
@@ -259,3 +260,9 @@ class NotReady(BorealError):
     """This member cannot serve: it is catching up itself."""
 
     sqlstate = "57P03"
+
+
+def adopt_timelines(events: EventLog, header: FeedHeader) -> None:
+    """Give an empty event log the sender's timelines, so that LSNs are the same on every member. Raises OSError."""
+    if not events.position and events.timelines != header.timelines:
+        events.set_timelines(header.timelines)

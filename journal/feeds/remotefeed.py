@@ -37,6 +37,7 @@ from journal.frames import read_frame, write_frame
 from journal.log.eventlog import EventLog, Found, Place
 from journal.log.eventrecords import bodies_of
 from journal.log.segment import Record
+from journal.log.timelines import Timelines
 from journal.raft.transport import dial
 
 logger = logging.getLogger(__name__)
@@ -78,6 +79,7 @@ class FeedHeader(msgspec.Struct, array_like=True, tag=1):
     configuration: Configuration
     leads: bool = False
     begins_later: bool = False
+    timelines: Timelines = Timelines()
 
 
 class FeedRecords(msgspec.Struct, array_like=True, tag=2):
@@ -212,8 +214,9 @@ class FeedServer:
         """One connection, until it ends. Raises OSError when it breaks, ValueError when the peer talks nonsense."""
         request = _decode_request(await read_frame(reader))
         refused = self._refusal(request)
-        begins_later = request.position < self._source.events.first_position
-        header = FeedHeader(refused, self._source.configuration, self._source.is_leader, begins_later)
+        source = self._source
+        begins_later = request.position < source.events.first_position
+        header = FeedHeader(refused, source.configuration, source.is_leader, begins_later, source.events.timelines)
         write_frame(writer, _encode(header))
         if refused:
             logger.warning("refused %s a feed: %s", name, refused)

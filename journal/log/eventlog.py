@@ -15,7 +15,8 @@ checked by `verify`. Positions are contiguous.
 **LSNs.** PostgreSQL's clients tell places in the log by numbers of bytes. An event's LSN is `FIRST_LSN` and the size of all events before it,
 as they are encoded here. The chain covers these bytes, so they are the same at every member, for ever; how they fall into records and
 segments does not count. The difference of two LSNs is what a consumer has to read. An event is longer than it has writes, so that each
-of its changes has an LSN of its own.
+of its changes has an LSN of its own. After a restore every LSN that this class takes or returns includes the
+timeline's offset (`journal.log.timelines`); those in files do not.
 
 Finding a position: a segment's first position is in its header and in memory; within a segment a sparse index (one
 entry per 64 KiB) leads to a short scan. The index of a finished segment lies in a file beside it and is read on demand;
@@ -66,6 +67,7 @@ from journal.log.eventrecords import (
 from journal.log.eventsegments import FORMAT_VERSION, Beginning, EventSegments, Segment, SegmentHeader, decode_header
 from journal.log.segment import OVERHEAD_BYTES, READ_BYTES_DEFAULT, Record, create_segment, encode_record, is_zero, scan
 from journal.log.sparseindex import SparseIndex, Start
+from journal.log.timelines import Timelines, load_timelines, save_timelines
 
 SEGMENT_BYTES_DEFAULT = 64 << 20
 
@@ -114,6 +116,7 @@ class EventLog:
         position, commit_ts, hash: of the last complete event.
         raft_index: the last Raft entry whose events are all here. (Entries without events leave no trace, so a restart
             may judge some of them again, to no effect.)
+        timelines: the restores that led to this log.
         committed_ids: for questions about many transactions.
         large_behind: how many large events `write_behind` would write.
         on_append: called when events were appended, with them, so that a change stream need not read them from the disk. Large ones, and those
@@ -150,7 +153,14 @@ class EventLog:
         self.on_append: Callable[[list[Located]], None] | None = None
         self.committed_ids = CommittedIds(self.transaction_ids)
         disk.make_directory(directory)
+        self.timelines = load_timelines(disk, directory)
+        self._lsn_offset = self.timelines.offset
         self._open()
+
+    def set_timelines(self, timelines: Timelines) -> None:
+        """Record the timelines durably: in a restore, or on a new member before its first event. Raises OSError."""
+        save_timelines(self._disk, self._directory, timelines)
+        self.timelines, self._lsn_offset = timelines, timelines.offset
 
     # ---- appending --------------------------------------------------------------------------------------------------
 
@@ -216,7 +226,7 @@ class EventLog:
         first, last = events[0], events[-1]
         if first.position != self.position + 1 or last.position != self.position + len(events) or self._open_part:
             raise NodeFatal(f"event log: position {first.position} does not follow {self.position}")
-        lsn = self._lsn
+        lsn = self._lsn + self._lsn_offset
         self._write(KIND_EVENTS, raft_index, first.position, first.commit_ts, b"".join(pieces))
         self.hash = self._part_hash = previous
         self.position = last.position
@@ -365,12 +375,12 @@ class EventLog:
 
     def beginnings(self) -> list[Beginning]:
         """Where the log could begin from now on, the oldest place first. The newest segments stay."""
-        return self._files.beginnings()
+        return [each._replace(lsn=each.lsn + self._lsn_offset) for each in self._files.beginnings()]
 
     def remove_before(self, beginning: Beginning) -> None:
         """Remove the segments before one of the `beginnings`. What the adjudicator may be asked for must stay, as of what is durable
         (`journal.runtime.housekeeping`). Raises NodeFatal."""
-        self._files.remove_before(beginning)
+        self._files.remove_before(beginning._replace(lsn=beginning.lsn - self._lsn_offset))
 
     def read(self, position: int) -> Iterator[Event]:
         """Events from `position` to the present end, parts of large ones one by one, a record in memory at a time.
@@ -426,8 +436,8 @@ class EventLog:
             elif sequence < after.sequence:
                 continue
             else:
-                start = Start(after.offset, after.lsn) if sequence == after.sequence else None
-            lsn = start.lsn if start is not None else segment.header.lsn
+                start = Start(after.offset, after.lsn - self._lsn_offset) if sequence == after.sequence else None
+            lsn = (start.lsn if start is not None else segment.header.lsn) + self._lsn_offset
             for record in self._files.records(segment, start, read_bytes):
                 lsn += len(record.payload)
                 last = record.term + count_events(segment.path, record) - 1
@@ -451,20 +461,21 @@ class EventLog:
     def lsn(self) -> int:
         """Behind the last complete event."""
         self.write_behind()
-        return self._complete_lsn
+        return self._complete_lsn + self._lsn_offset
 
     @property
     def written_lsn(self) -> int:
         """The same, without writing what waits."""
-        return self._complete_lsn
+        return self._complete_lsn + self._lsn_offset
 
     @property
     def first_lsn(self) -> int:
         """Of the oldest event retained."""
-        return self._segments[0].header.lsn
+        return self._segments[0].header.lsn + self._lsn_offset
 
     def position_near(self, lsn: int) -> int:
         """A position at or a little before the event that holds an LSN that is retained."""
+        lsn -= self._lsn_offset
         segment = self._segments[max(0, bisect_right([each.header.lsn for each in self._segments], lsn) - 1)]
         return max(self.first_position, self._files.index(segment).position_near(lsn) or segment.header.next_position)
 

@@ -19,6 +19,7 @@ import msgspec
 from journal.environment import Disk, DiskFile
 from journal.errors import CorruptData, NodeFatal
 from journal.event import UnknownFormat
+from journal.log import timelines
 from journal.log.eventrecords import KIND_HEADER, first_timestamp
 from journal.log.segment import READ_BYTES_DEFAULT, Record, create_segment, encode_record, scan
 from journal.log.sparseindex import SparseIndex, Start
@@ -240,7 +241,8 @@ def begin_log(disk: Disk, directory: str, beginning: SegmentHeader) -> None:
     repeated where it did not. Raises OSError."""
     disk.make_directory(directory)
     for name in disk.names(directory):
-        disk.remove(f"{directory}/{name}")
+        if name != timelines.FILE_NAME:
+            disk.remove(f"{directory}/{name}")
     disk.synchronize_directory(directory)
     header = msgspec.structs.replace(beginning, version=FORMAT_VERSION, sequence=1)
     record = encode_record(1, KIND_HEADER, 0, 0, 0, msgspec.msgpack.encode(header))

@@ -23,6 +23,7 @@ from __future__ import annotations
 import struct
 import zlib
 from collections.abc import Iterator
+from typing import BinaryIO
 
 from journal.environment import Disk, DiskFile
 from journal.errors import CorruptData
@@ -194,6 +195,22 @@ def scan(
         offset = record.end
 
 
+def read_stream(stream: BinaryIO, path: str, seed: int) -> Iterator[Record]:
+    """Read the records of a buffered stream that holds whole records only. Raises CorruptData."""
+    offset = 0
+    while header := stream.read(HEADER_BYTES):
+        data, missing = bytearray(header), int.from_bytes(header[4:8], "little") + 1
+        # In steps, because a damaged length must not allocate gigabytes.
+        while missing and (chunk := stream.read(min(missing, READ_BYTES_DEFAULT))):
+            data += chunk
+            missing -= len(chunk)
+        record, reason = _parse(memoryview(data), 0, seed, offset)
+        if record is None:
+            raise CorruptData(f"{path} at offset {offset}: {reason}")
+        yield record
+        offset = record.end
+
+
 def is_zero(file: DiskFile, start: int, end: int) -> bool:
     """Whether the file holds nothing but zeros from `start` to `end`: a megabyte at a time, 0.1 ms each, where it has been written to. Most of a
     new segment has not, and to read it would be a tenth of the time until a node is ready."""
@@ -212,10 +229,11 @@ def _explain(file: DiskFile, path: str, seed: int, offset: int, size: int, batch
     """Return if the bytes at `offset` are a clean end or a torn record; raise CorruptData otherwise."""
     if is_zero(file, offset, size):
         return
-    rest = file.read(size - offset, offset)
-    corrupt = CorruptData(f"{path} at offset {offset}: {reason}")
+    # Not an exception in a local variable: its traceback would refer to this frame, and the cycle would keep `rest`.
+    message = f"{path} at offset {offset}: {reason}"
     if not last:
-        raise corrupt
+        raise CorruptData(message)
+    rest = file.read(size - offset, offset)
     marker = rest[0]
     if marker == 0:
         extent = 1
@@ -229,9 +247,9 @@ def _explain(file: DiskFile, path: str, seed: int, offset: int, size: int, batch
                 # The length reaches past the end: believable only if the header itself was torn.
                 extent = HEADER_BYTES
     if not _has_unwritten_sector(rest, offset, extent):
-        raise corrupt
+        raise CorruptData(message)
     if _follows_later_batch(rest, offset, seed, batch):
-        raise CorruptData(f"{path} at offset {offset}: {reason}, yet later synchronized records follow")
+        raise CorruptData(f"{message}, yet later synchronized records follow")
 
 
 def _has_unwritten_sector(rest: bytes, offset: int, extent: int) -> bool:

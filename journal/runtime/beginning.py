@@ -18,6 +18,7 @@ from journal.environment import Disk
 from journal.log.eventlog import EventLog
 from journal.log.raftlog import RaftLog
 from journal.log.snapshot import FORMAT_VERSION, Snapshot, save_snapshot
+from journal.log.timelines import Timelines
 from journal.proposals.transactionids import IdMark
 from journal.raft.identity import Identities
 
@@ -29,12 +30,20 @@ _IDENTITY_BYTES = 7
 
 
 def begin_cluster(
-    disk: Disk, directory: str, events: EventLog, cluster: str, founders: list[Peer], own: str, used_us: int
+    disk: Disk,
+    directory: str,
+    events: EventLog,
+    timelines: Timelines,
+    cluster: str,
+    founders: list[Peer],
+    own: str,
+    used_us: int,
 ) -> None:
     """Make the rest of a replica's directory beside its event log, which is complete and durable, and holds `FIRST_INDEX` as its last Raft entry.
 
     Args:
         directory: the replica's.
+        timelines: of the database that was backed up. The event log starts the next one.
         founders: all of them, the replica included; []: it is alone.
         own: the replica's name.
         used_us: ids of transactions up to this moment may have been used.
@@ -42,6 +51,9 @@ def begin_cluster(
     Raises:
         NodeFatal, OSError: the disk fails.
     """
+    # The founders are restored independently of each other, so they derive the timeline from what they share.
+    seed = events.hash + cluster.encode() if founders else used_us.to_bytes(8, "big")
+    events.set_timelines(timelines.branch(events.written_lsn, seed))
     configuration = Configuration()
     if founders:
         configuration = configuration_of(

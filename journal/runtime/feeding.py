@@ -25,8 +25,8 @@ from journal.feeds.base import (
     BaseWriter,
     write_received,
 )
-from journal.feeds.catchup import CatchUp, Mark, NotReady, StillVoter, remove_mark, write_mark
-from journal.feeds.remotefeed import Cut, FeedClient, FeedMessage, FeedRefused
+from journal.feeds.catchup import CatchUp, Mark, NotReady, StillVoter, adopt_timelines, remove_mark, write_mark
+from journal.feeds.remotefeed import Cut, FeedClient, FeedHeader, FeedMessage, FeedRefused
 from journal.log.eventlog import EventLog
 from journal.log.raftlog import RaftLog
 from journal.raft.consensus import Consensus
@@ -199,7 +199,9 @@ class Feeds:
         writer = None if self._settings.witness else BaseWriter(disk, f"{directory}/{RECEIVED_FILES_NAME}")
         try:
             async for message in stream:
-                if isinstance(message, BasePiece) and writer is not None:
+                if isinstance(message, FeedHeader):
+                    adopt_timelines(self.events, message)
+                elif isinstance(message, BasePiece) and writer is not None:
                     writer.write(message)
                     await asyncio.sleep(0)
                 elif isinstance(message, BaseEnd):

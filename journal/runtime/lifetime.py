@@ -10,7 +10,7 @@ import logging
 from collections.abc import Callable, Coroutine
 from functools import partial
 
-from journal.errors import NodeFatal
+from journal.errors import NodeFatal, RestartWanted
 from journal.leisure import Leisure
 
 logger = logging.getLogger(__name__)
@@ -82,7 +82,10 @@ class Lifetime:
             error = wrapped
         if self.failed.done():
             return
-        logger.critical("the journal stops: %s", error, exc_info=error)
+        if isinstance(error, RestartWanted):
+            logger.info("the node restarts: %s", error)
+        else:
+            logger.critical("the journal stops: %s", error, exc_info=error)
         self.failed.set_result(error)
         self.running = False
         self._on_failure(error)

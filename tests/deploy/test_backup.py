@@ -7,10 +7,14 @@ and given up before each of its steps.
 
 from __future__ import annotations
 
+import json
+import os
 import re
 import shutil
 import subprocess
 import sys
+import tempfile
+import tracemalloc
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
@@ -22,10 +26,10 @@ from hypothesis import strategies as st
 from deploy.backup import taking
 from deploy.backup.catalogue import EVENTS, MARK, Piece, exact_time
 from deploy.backup.journalreader import JournalReader, Place
-from deploy.backup.pieces import BYTES_MAX, write_piece
+from deploy.backup.pieces import BYTES_MAX, next_piece
 from deploy.backup.planning import Moment, parse_moment
 from deploy.backup.restoring import Restored, restore
-from deploy.backup.sealing import SealedTarget, make_key, read_identities, read_recipients
+from deploy.backup.sealing import SealedTarget, make_key, read_identities
 from deploy.backup.taking import MERGED_MIN, Taker, mergeable
 from deploy.backup.target import BackupError, DirectoryTarget, OtherHistory
 from deploy.backup.upkeep import expire, read_backup, spans, verify
@@ -226,12 +230,11 @@ def test_only_new_directories_are_written_and_only_whole_ones_used(history: Hist
 
 
 def test_encrypted_with_the_operators_key(history: History, tmp_path: Path) -> None:
-    recipients = read_recipients([make_key(tmp_path / "right")])
+    recipients = [make_key(tmp_path / "right")]
     make_key(tmp_path / "wrong")
     plain, sealed = opened(history.backup), SealedTarget(DirectoryTarget(tmp_path / "sealed"), recipients)
     for item in plain.items(""):
-        plain.get(item.name, tmp_path / "file")
-        sealed.put(item.name if item.name == MARK else f"{item.name}.age", tmp_path / "file")
+        sealed.put(item.name if item.name == MARK else f"{item.name}.age", [plain.read(item.name)])
     for key, message in ((None, "its secret key is needed"), ("wrong", "cannot decrypt .*[.]age")):
         identities = read_identities(tmp_path / key if key else None)
         with pytest.raises(BackupError, match=message):
@@ -239,6 +242,124 @@ def test_encrypted_with_the_operators_key(history: History, tmp_path: Path) -> N
     identities = read_identities(tmp_path / "right")
     found = restored(SealedTarget(DirectoryTarget(tmp_path / "sealed"), (), identities), tmp_path / "data")
     assert found.hash == history.hashes[found.position]
+
+
+def new_target(history: History, path: Path) -> Path:
+    """Make an empty target for the stopped node, which cannot tell its database's name."""
+    return shutil.copytree(history.backup, path, ignore=shutil.ignore_patterns("events", "bases"))
+
+
+def run_boreal(*arguments: str | Path) -> subprocess.CompletedProcess[str]:
+    words = [sys.executable, "-m", "deploy.cli", *arguments]
+    return subprocess.run(words, env=foreign_environment(), capture_output=True, text=True, check=False, umask=0o022)
+
+
+def test_an_encrypted_target_accepts_no_plaintext(tmp_path: Path) -> None:
+    key, target = make_key(tmp_path / "key"), tmp_path / "backup"
+    with Server(tmp_path / "node") as server, server.connect() as connection:
+        connection.execute("CREATE TABLE t AS SELECT 'first secret' AS note")
+        assert run_boreal("backup", target, "--data", server.data, "--encrypt-to", key).returncode == 0
+        connection.execute("INSERT INTO t VALUES ('second secret')")
+        assert run_boreal("backup", target, "--data", server.data, "--base").returncode == 0
+        with pytest.raises(BackupError, match=f"is encrypted to {key}"):
+            Taker(SealedTarget(DirectoryTarget(target), [make_key(tmp_path / "other")]), server.data)
+    files = [path for path in target.rglob("*") if path.is_file()]
+    assert [path.name for path in files if path.suffix != ".age" or b"secret" in path.read_bytes()] == [MARK]
+    assert run_boreal("restore", target, "--data", tmp_path / "restored", "--key", tmp_path / "key").returncode == 0
+    for directory in (target, server.data, tmp_path / "restored"):
+        paths = [path for path in (directory, *directory.rglob("*")) if path.name != "backup.json"]
+        assert [path for path in paths if path.stat().st_mode & 0o077] == []
+    assert len(read_backup(opened(target)).bases) == 1
+
+
+def test_targets_from_before_recipients_were_recorded(history: History, copied: Path, tmp_path: Path) -> None:
+    key, target = make_key(tmp_path / "key"), new_target(history, tmp_path / "sealed")
+    Taker(SealedTarget(DirectoryTarget(target), [key]), history.data).advance()
+    mark = json.loads((target / MARK).read_text())
+    (target / MARK).write_text(json.dumps({"format": 1, "database": mark["database"]}))
+    with pytest.raises(BackupError, match="give them once with --encrypt-to"):
+        Taker(opened(target), history.data)
+    shutil.copytree(target / EVENTS, copied / EVENTS, dirs_exist_ok=True)
+    assert "are not encrypted" in run_boreal("backup", "list", copied).stdout
+
+
+def test_a_running_backup_notices_that_the_target_is_encrypted_now(history: History, tmp_path: Path) -> None:
+    target = new_target(history, tmp_path / "sealed")
+    earlier = Taker(opened(target), history.data)
+    Taker(SealedTarget(DirectoryTarget(target), [make_key(tmp_path / "key")]), history.data)
+    assert earlier.advance()
+    assert {path.suffix for path in (target / EVENTS).iterdir()} == {".age"}
+
+
+def test_no_plaintext_is_in_a_temporary_file(history: History, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Whenever an object is stored or has been checked, every named and unnamed temporary file is searched."""
+    temporary = tmp_path / "temporary"
+    temporary.mkdir()
+    monkeypatch.setattr(tempfile, "tempdir", str(temporary))
+    searched = []
+
+    def search(*_: object) -> None:
+        assert list(temporary.iterdir()) == []  # so a killed process leaves nothing either
+        for path in Path("/proc/self/fd").iterdir():
+            if str(temporary) in os.path.realpath(path):
+                searched.append(path)
+                assert b"x" * 400 not in path.read_bytes()
+
+    class Searching(DirectoryTarget):
+        def put(self, name: str, file: Path) -> None:
+            search()
+            super().put(name, file)
+
+    target = Searching(new_target(history, tmp_path / "sealed"))
+    Taker(SealedTarget(target, [make_key(tmp_path / "key")]), history.data).advance()
+    verify(SealedTarget(target, (), read_identities(tmp_path / "key")), search)
+    assert len(searched) >= 3
+
+
+@pytest.mark.parametrize("damage", [_flip, _cut, _empty])
+def test_a_damaged_encrypted_object_is_refused(
+    history: History, tmp_path: Path, damage: Callable[[Path], None]
+) -> None:
+    target = DirectoryTarget(new_target(history, tmp_path / "sealed"))
+    Taker(SealedTarget(target, [make_key(tmp_path / "key")]), history.data).advance()
+    damage(next((tmp_path / "sealed" / EVENTS).iterdir()))
+    with pytest.raises(BackupError, match="cannot decrypt .*[.]age"):
+        verify(SealedTarget(target, (), read_identities(tmp_path / "key")), silent)
+
+
+def test_an_error_while_encrypting_stores_nothing(tmp_path: Path) -> None:
+    def chunks() -> Iterator[bytes]:
+        yield b"x" * 100_000
+        raise CorruptData("the journal is damaged")
+
+    target = SealedTarget(DirectoryTarget(tmp_path / "sealed"), [make_key(tmp_path / "key")])
+    with pytest.raises(CorruptData):
+        target.put("events/piece.age", chunks())
+    assert target.items("") == []
+
+
+def test_following_a_growing_journal_reads_little(history: History, tmp_path: Path) -> None:
+    """The node appends right after the reader has found the end. That must not cost the rest of the 64 MB file."""
+    source = EventLog(SystemDisk(), str(history.data / "journal" / "events"), segment_bytes=0)
+    records = [found.record for found in source.records(1)][:10]
+    source.abandon()
+    log = EventLog(SystemDisk(), str(tmp_path / "journal" / "events"))
+    reader = JournalReader(tmp_path)
+    place = reader.place_before(1)
+    log.append_record("", records[0].kind, 1, records.pop(0).payload)
+    tracemalloc.start()
+    try:
+        while records:
+            for found in reader.read(place):
+                place = found.place
+                if records:
+                    log.append_record("", records[0].kind, 1, records.pop(0).payload)
+        peak_bytes = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+        log.abandon()
+    assert place.position >= 9
+    assert peak_bytes < 8 << 20
 
 
 class Ended(Exception):
@@ -271,10 +392,10 @@ class Ending(DirectoryTarget):
 def small_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
     """A piece has two events, as if the journal grew while it is backed up."""
 
-    def write_small(reader: JournalReader, begin: Place, file: Path, through: int | None = None) -> Written:
-        return write_piece(reader, begin, file, through or begin.position + 2)
+    def write_small(reader: JournalReader, begin: Place, through: int | None = None) -> Written:
+        return next_piece(reader, begin, through or begin.position + 2)
 
-    monkeypatch.setattr(taking, "write_piece", write_small)
+    monkeypatch.setattr(taking, "next_piece", write_small)
 
 
 @pytest.mark.usefixtures("small_pieces")

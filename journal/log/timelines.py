@@ -1,0 +1,99 @@
+"""Timelines: every restore starts a new one, with a range of LSNs of its own.
+
+The files of the event log count bytes from `FIRST_LSN` on every timeline. The LSN that a client sees is that count plus
+the timeline's offset:
+
+    timeline 1, offset 0      |-------- shared --------|-- lost in the restore --|
+    timeline 2, offset X                                  ...    |-------- shared --------|-- new -->
+                                                       ^ branch point                     ^ branch point + X
+
+So an LSN identifies its timeline, even for a consumer that stores nothing else. An LSN up to the branch point is
+translated. Any other LSN of an earlier timeline names a transaction that this database never had, and is refused.
+
+Offsets are drawn from 2^56 bytes, so two restores of the same backup get disjoint ranges too, except with a probability
+of the journal's size divided by 2^56. The list is fixed by the restore: a new member gets it with its first feed.
+"""
+
+from __future__ import annotations
+
+import hashlib
+
+import msgspec
+
+from journal.environment import Disk
+from journal.errors import BorealError
+from journal.log.segment import create_segment, encode_record, read_record
+
+FILE_NAME = "timelines"
+_GAP_BYTES_MIN = 1 << 50
+"""More than any journal will grow to."""
+_OFFSET_MAX = (1 << 63) - _GAP_BYTES_MIN
+"""Drivers keep an LSN in a signed 64-bit integer."""
+
+
+class TooManyTimelines(BorealError):
+    """The LSNs are used up, after 126 restores of restores at the least."""
+
+    sqlstate = "54000"
+
+
+class Branch(msgspec.Struct, array_like=True, frozen=True):
+    """One restore: the LSN without offset behind the last restored event, and the offset of the timeline it started."""
+
+    end_lsn: int
+    offset: int
+
+
+class Timelines(msgspec.Struct, array_like=True, frozen=True):
+    """The restores that led to this database, oldest first."""
+
+    branches: tuple[Branch, ...] = ()
+
+    @property
+    def number(self) -> int:
+        """The current timeline, counted from 1 as in PostgreSQL."""
+        return len(self.branches) + 1
+
+    @property
+    def offset(self) -> int:
+        """What the current timeline adds to every LSN."""
+        return self.branches[-1].offset if self.branches else 0
+
+    def translate(self, lsn: int) -> int | None:
+        """Return the same place as an LSN of the current timeline, or None if the place is not in its history."""
+        if lsn >= self.offset:
+            return lsn
+        offsets = [0, *(branch.offset for branch in self.branches)]
+        place = max(place for place, offset in enumerate(offsets) if offset <= lsn)
+        # A later restore may have gone back to before an earlier branch point.
+        shared_end = min(branch.end_lsn for branch in self.branches[place:])
+        return lsn - offsets[place] + self.offset if lsn - offsets[place] <= shared_end else None
+
+    def branch(self, end_lsn: int, seed: bytes) -> Timelines:
+        """Start a timeline at an LSN without offset. Equal seeds give equal timelines. Raises TooManyTimelines."""
+        drawn = int.from_bytes(hashlib.sha256(seed).digest()[:3], "big") << 32
+        offset = self.offset + _GAP_BYTES_MIN + drawn
+        if offset > _OFFSET_MAX:
+            raise TooManyTimelines(f"timeline {self.number} is the last: copy the data with pg_dump instead")
+        return Timelines((*self.branches, Branch(end_lsn, offset)))
+
+
+def load_timelines(disk: Disk, directory: str) -> Timelines:
+    """Read the timelines of the event log in a directory. Raises CorruptData."""
+    if FILE_NAME not in disk.names(directory):
+        return Timelines()
+    path = f"{directory}/{FILE_NAME}"
+    file = disk.open(path)
+    try:
+        return msgspec.msgpack.decode(read_record(file, path, 0, 0).payload, type=Timelines)
+    finally:
+        file.close()
+
+
+def save_timelines(disk: Disk, directory: str, timelines: Timelines) -> None:
+    """Write them atomically and durably. Raises OSError."""
+    path = f"{directory}/{FILE_NAME}"
+    record = encode_record(0, 0, 0, 0, 0, msgspec.msgpack.encode(timelines))
+    create_segment(disk, f"{path}.tmp", len(record), record).close()
+    disk.rename(f"{path}.tmp", path)
+    disk.synchronize_directory(directory)
