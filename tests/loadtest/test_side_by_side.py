@@ -62,3 +62,14 @@ def test_applications(tmp_path: Path) -> None:
     output = run("loadtest.applications", "--orders", "3000", "--rounds", "1", "--json", str(tmp_path / "times"))
     assert "times PostgreSQL's" in output
     assert len(json.loads((tmp_path / "times").read_text())) == 50
+
+
+@pytest.mark.skipif(not os.environ.get("BOREAL_SOAK"), reason="BOREAL_SOAK=1 runs it")
+@pytest.mark.xdist_group("side_by_side")
+def test_compare_against_a_commit(tmp_path: Path) -> None:
+    arguments = ["--scale", "1", "--seconds", "1", "--rounds", "2", "--clients", "4", "--protocols", "prepared"]
+    output = run("loadtest.compare", "--against", "HEAD", *arguments, "--json", str(tmp_path / "cells"))
+    assert "median ratio" in output
+    cells = json.loads((tmp_path / "cells").read_text())
+    assert [cell["script"] for cell in cells] == ["select-only", "tpcb-like", "simple-update"]
+    assert all(cell[name] > 0 for cell in cells for name in ("baseline_tps", "tps", "baseline_cpu_us", "cpu_us"))
