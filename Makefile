@@ -56,6 +56,7 @@ soak: $(VENV)/.test-ready
 # Three hosts with systemd and sshd, from bare to upgraded and replaced (docs/operating.md). Needs root, and Debian's mmdebstrap, systemd-container,
 # iproute2 and openssh-client.
 hosts: $(VENV)/.test-ready
+	$(BIN)/pip install -q --no-compile -e '.[soak]'
 	$(BIN)/python -m pytest tests/hosts
 
 clean:

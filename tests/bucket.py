@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Iterator
@@ -23,8 +24,8 @@ SECRET = "the secret of the operator"
 
 
 @contextmanager
-def bucket() -> Iterator[dict[str, str]]:
-    """The variables with which clients get in, to s3://backups."""
+def bucket(address: str = "127.0.0.1") -> Iterator[dict[str, str]]:
+    """The variables with which clients get in, to s3://backups at an address of this machine."""
     ports = {name: free_port() for name in ("master", "volume", "filer", "s3")}
     ports |= {f"{name}.grpc": free_port() for name in ("master", "volume", "filer", "s3")}
     with tempfile.TemporaryDirectory(prefix="boreal-bucket-") as directory:
@@ -37,8 +38,8 @@ def bucket() -> Iterator[dict[str, str]]:
                     f"{get_path('scripts')}/weed",
                     "server",
                     f"-dir={directory}",
-                    "-ip=127.0.0.1",
-                    "-ip.bind=127.0.0.1",
+                    f"-ip={address}",
+                    f"-ip.bind={address}",
                     "-s3",
                 ]
                 + [
@@ -56,7 +57,7 @@ def bucket() -> Iterator[dict[str, str]]:
                 env=foreign_environment(),
             )
         environment = {
-            "AWS_ENDPOINT_URL": f"http://127.0.0.1:{ports['s3']}",
+            "AWS_ENDPOINT_URL": f"http://{address}:{ports['s3']}",
             "AWS_ACCESS_KEY_ID": KEY,
             "AWS_SECRET_ACCESS_KEY": SECRET,
             "AWS_REGION": "us-east-1",
@@ -89,3 +90,9 @@ def _takes_objects(environment: dict[str, str]) -> bool:
     except obstore.exceptions.BaseError:
         return False
     return True
+
+
+if __name__ == "__main__":  # for another network namespace: print the variables, and serve until standard input ends
+    with bucket(sys.argv[1]) as variables:
+        print(json.dumps(variables), flush=True)
+        sys.stdin.read()

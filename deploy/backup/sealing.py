@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import io
 import os
+import re
 import tempfile
 from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -38,6 +39,11 @@ def make_key(file: Path) -> str:
     with os.fdopen(descriptor, "w") as written:
         written.write(f"# public key: {identity.to_public()}\n{identity}\n")
     return str(identity.to_public())
+
+
+def is_public_key(key: str) -> bool:
+    """Check the form of a public key of age or SSH, where pyrage may not be installed."""
+    return re.fullmatch(r"age1[a-z0-9]{58}|ssh-[a-z0-9]+ [A-Za-z0-9+/=]+( .*)?", key) is not None
 
 
 def read_recipients(keys: Sequence[str]) -> list[Any]:

@@ -33,6 +33,7 @@ class Facts(msgspec.Struct, frozen=True):
         releases: all packages that are there.
         files: texts by path, "" for what is not there.
         taken: why the node could not listen, by address.
+        backup_is_active: the backup unit runs, and has caught up once.
     """
 
     python: str
@@ -54,6 +55,7 @@ class Facts(msgspec.Struct, frozen=True):
     releases: list[str]
     files: dict[str, str]
     taken: dict[str, str]
+    backup_is_active: bool = False
 
 
 class Finding(msgspec.Struct, frozen=True):

@@ -145,6 +145,8 @@ def _carried_out(inventory: Path, package: Path | None, yes: bool, *, upgrade: b
             rollout.set_password()
         if changes:
             rollout.prove()
+        if rollout.lacks_backup:
+            click.echo("note: the inventory configures no backup; add a [backup] section (docs/backups.md)")
 
 
 @hosts.command("package")
@@ -163,7 +165,7 @@ def hosts_status(inventory: Path, as_json: bool) -> None:
     """Show all nodes, and what is wrong, in sentences. Exit status 0: all of them are ready; 1: they are not."""
     import msgspec
 
-    from deploy.hosts.nodes import IDLE, problems
+    from deploy.hosts.nodes import IDLE, backup_state, problems
     from deploy.tables import show, table
 
     with _nodes(inventory) as nodes:
@@ -177,12 +179,12 @@ def hosts_status(inventory: Path, as_json: bool) -> None:
                 if isinstance(status, str):
                     found.add_row(name, host.region, host.address, "–", status if status == IDLE else "does not answer")
                     continue
-                state = "ready" if status.ready else status.waiting_for or "not ready"
+                state = "ready" if status.ready else "not ready"
                 state += ", leads" if status.leader else ""
                 position = str(status.journal_position)
                 found.add_row(name, host.region, host.address, status.version, state, position, str(status.sessions))
             show(found)
-            for sentence in problems(statuses):
+            for sentence in (*problems(statuses), *backup_state(nodes.inventory, statuses)):
                 click.echo(sentence)
     sys.exit(
         0 if all(status == IDLE if isinstance(status, str) else status.ready for status in statuses.values()) else 1

@@ -5,6 +5,10 @@
     [settings]                   # of every node: docs/reference/settings.md
     retention_hours = 48
 
+    [backup]
+    target = "s3://backups/shop"
+    encrypt_to = ["age1…"]
+
     [hosts.n1]
     address = "10.0.1.1"
     region = "north"
@@ -30,6 +34,8 @@ first password. Settings that name files of who may come in (`ACCESS_FILES`) nam
 from __future__ import annotations
 
 import ipaddress
+import re
+import shlex
 import ssl
 import tempfile
 import tomllib
@@ -41,12 +47,15 @@ import msgspec
 from msgspec import Meta
 
 from deploy.admission import load_access
+from deploy.backup.sealing import is_public_key
 from deploy.config import Config, ConfigError, NodeName, load
 from frontend.wire.access_rules import Caller
 from journal.configuration import MEMBERS_MAX
 
 SETTINGS_DIRECTORY = "/etc/boreal"
 CONFIGURATION = f"{SETTINGS_DIRECTORY}/boreal.toml"
+BACKUP_FILE = f"{SETTINGS_DIRECTORY}/backup.env"
+"""The environment of the backup units."""
 DATA_DIRECTORY = "/var/lib/boreal"
 SOCKET_DIRECTORY = "/run/boreal"
 PEER_PORT = 7433
@@ -92,6 +101,59 @@ class HostSetting(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     settings: dict[str, Any] = {}
 
 
+class BackupSetting(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The continuous backup, which every voting member with data writes (docs/backups.md).
+
+    Attributes:
+        target: a bucket, such as s3://backups/shop.
+        encrypt_to: public keys of age or SSH. Required, so that no backup is unencrypted by omission; []: unencrypted.
+        credentials_file: file beside the inventory with lines such as AWS_ACCESS_KEY_ID=…; "": the hosts' own roles.
+        every_seconds: how often new events are written.
+        keep_days: how far back a restore must be able to go; older objects are removed daily. 0: nothing is removed.
+    """
+
+    target: Annotated[str, Meta(pattern=r"^[a-z0-9]+://\S+\Z")]
+    encrypt_to: tuple[str, ...]
+    credentials_file: str = ""
+    every_seconds: Annotated[float, Meta(ge=0.1, le=3600)] = 5.0
+    keep_days: Annotated[int, Meta(ge=0, le=36_500)] = 0
+
+    def environment(self, directory: Path) -> str:
+        """Build the text of `BACKUP_FILE`, which systemd and a shell can both read.
+
+        Args:
+            directory: the inventory's.
+
+        Raises:
+            ConfigError: a key or the credentials file is malformed, or the file cannot be read.
+        """
+        options = ["--every", f"{self.every_seconds:g}"]
+        for number, key in enumerate(self.encrypt_to, 1):
+            if not is_public_key(key):  # not shown: it may be the secret key
+                raise ConfigError(f"backup.encrypt_to: entry {number} is no public key of age (age1…) or SSH")
+            options += ["--encrypt-to", " ".join(key.split()[:2])]
+        values = self._credentials(directory) | {
+            "BACKUP_TARGET": self.target,
+            "BACKUP_OPTIONS": shlex.join(options),
+            "BACKUP_KEEP_DAYS": str(self.keep_days or ""),
+        }
+        escaped = {name: re.sub(r'([\\"$`])', r"\\\1", value) for name, value in values.items()}
+        return "# Written by `boreal hosts`.\n" + "".join(f'{name}="{value}"\n' for name, value in escaped.items())
+
+    def _credentials(self, directory: Path) -> dict[str, str]:
+        try:
+            text = (directory / self.credentials_file).read_text("utf-8") if self.credentials_file else ""
+        except (OSError, ValueError) as error:
+            raise ConfigError(f"backup.credentials_file: {error}") from error
+        values = {}
+        for number, line in enumerate(map(str.strip, text.splitlines()), 1):
+            if found := re.fullmatch(r"""(?:export )?([A-Z][A-Z0-9_]*)=(["']?)(.*)\2""", line):
+                values[found[1]] = found[3]
+            elif line and not line.startswith("#"):
+                raise ConfigError(f"backup.credentials_file: line {number} is not NAME=value")
+        return values
+
+
 class Inventory(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """All hosts of a cluster.
 
@@ -99,11 +161,18 @@ class Inventory(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         cluster: the name that its members share.
         hosts: by the names of their nodes, in the order of their numbers.
         settings: of every node.
+        backup: None: there is none.
     """
 
     cluster: Annotated[str, Meta(min_length=1)]
     hosts: Annotated[dict[NodeName, HostSetting], Meta(min_length=1, max_length=MEMBERS_MAX)]
     settings: dict[str, Any] = {}
+    backup: BackupSetting | None = None
+
+    @property
+    def backup_hosts(self) -> list[str]:
+        """Those that write the backup. Several do, so that it continues when one of them fails."""
+        return [name for name in self.members if self.backup is not None and not self.hosts[name].witness]
 
     @property
     def members(self) -> list[str]:
@@ -178,6 +247,8 @@ class Inventory(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
                 files[ACCESS_FILES[key]] = (directory / own).read_text("utf-8")
             except (OSError, ValueError) as error:
                 raise ConfigError(f"{key}: {error}") from error
+        if self.backup is not None and name in self.backup_hosts:
+            files[BACKUP_FILE] = self.backup.environment(directory)
         if self.hosts[name].gateway:
             files[SOCKET_UNIT] = _socket(self.node(name))
         return files
@@ -216,6 +287,8 @@ def read(file: Path) -> Inventory:
     try:
         if not inventory.members:
             raise ConfigError("hosts: there are only gateways, nobody has a vote")
+        if inventory.backup is not None:
+            inventory.backup.environment(file.parent)
         for name, host in inventory.hosts.items():
             if host.witness and host.gateway:
                 raise ConfigError(f"{name}: a witness has no clients, so it is no gateway")

@@ -21,6 +21,8 @@ IDLE = "idle: starts with its first client"
 """What there is to say of a gateway that nobody uses."""
 
 
+NO_BACKUP = "There is no backup. Add a [backup] section to the inventory (docs/backups.md), and deploy."
+
 LEADER_SECONDS_MAX = 20.0
 """For so long there may be no leader before that is an error. An election takes a second or two, and longer on hosts that are busy."""
 
@@ -59,7 +61,8 @@ class Nodes:
     def url(self, name: str) -> str:
         """Where a node says how it is, as seen from its host."""
         node = self.configurations[name]
-        return f"http://{node.http_host}:{node.http_port}"
+        host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(node.http_host, node.http_host)
+        return f"http://{f'[{host}]' if ':' in host else host}:{node.http_port}"
 
     def is_gateway(self, name: str) -> bool:
         """Whether it has no vote, and starts with its first client."""
@@ -69,11 +72,12 @@ class Nodes:
         """How a node is. Raises RemoteError if it does not answer."""
         idles = f"systemctl --quiet is-active boreal.socket && ! systemctl --quiet is-active boreal && echo {shlex.quote(IDLE)}"
         ask = f"boreal status --json --url {self.url(name)} || true"
-        answer = self.remotes[name].run(f"{idles} || {ask}" if self.is_gateway(name) else ask)
+        is_installed = 'command -v boreal > /dev/null || { echo "Boreal is not installed there" >&2; exit 1; }\n'
+        answer = self.remotes[name].run(is_installed + (f"{idles} || {ask}" if self.is_gateway(name) else ask))
         try:
             return msgspec.json.decode(answer, type=NodeStatus)
         except msgspec.MsgspecError as error:
-            raise RemoteError(f"{name}: {answer.strip() or error}") from error
+            raise RemoteError(f"{name}: {_failure_text(answer)}") from error
 
     def statuses(self) -> dict[str, NodeStatus | str]:
         """How all of them are, or why it is not known; or `IDLE`."""
@@ -119,7 +123,7 @@ class Nodes:
 
     def logs(self, since: str, lines: int) -> list[str]:
         """The latest lines of all logs, in the order of their times."""
-        command = f"journalctl --unit=boreal --no-pager --quiet --output=short-iso-precise --since={shlex.quote(since)} --lines={lines}"
+        command = f"journalctl --unit=boreal --unit=boreal-backup --unit=boreal-backup-expire --no-pager --quiet --output=short-iso-precise --since={shlex.quote(since)} --lines={lines}"
 
         def ask(remote: Remote) -> list[str]:
             try:
@@ -131,6 +135,27 @@ class Nodes:
                 return [f"~ {error}"]
 
         return sorted(line for found in self.each(ask).values() for line in found)[-lines:]
+
+
+def _failure_text(answer: str) -> str:
+    """Explain an answer of `boreal status --json` that is no status."""
+    try:
+        return f"the node is not running, or its HTTP port is closed: {msgspec.json.decode(answer)['error']}"
+    except (msgspec.MsgspecError, KeyError, TypeError):
+        return answer.strip() or "`boreal status` printed nothing"
+
+
+def backup_state(inventory: Inventory, statuses: Mapping[str, NodeStatus | str]) -> list[str]:
+    """Say when the last backup was, or that there is none. The nodes report an overdue one themselves."""
+    times = {name: status.backup_at for name, status in statuses.items() if isinstance(status, NodeStatus)}
+    sentences = [
+        f"{name}: There is no backup from this host yet. See `boreal hosts logs`."
+        for name in inventory.backup_hosts
+        if times.get(name) == ""
+    ]
+    if any(times.values()):
+        return [*sentences, f"The last backup was at {max(times.values())}."]
+    return sentences if inventory.backup is not None else [NO_BACKUP]
 
 
 def problems(statuses: Mapping[str, NodeStatus | str]) -> list[str]:

@@ -58,11 +58,14 @@ mkdir -p /etc/sysusers.d /etc/tmpfiles.d /usr/local/bin
 ln -sf /opt/boreal/current/bin/boreal /usr/local/bin/boreal
 ln -sf /opt/boreal/current/systemd/sysusers.conf /etc/sysusers.d/boreal.conf
 ln -sf /opt/boreal/current/systemd/tmpfiles.conf /etc/tmpfiles.d/boreal.conf
-for unit in /opt/boreal/current/systemd/*.service /opt/boreal/current/systemd/*.socket; do
+for unit in /opt/boreal/current/systemd/*.service /opt/boreal/current/systemd/*.socket /opt/boreal/current/systemd/*.timer; do
     ln -sf "$unit" /etc/systemd/system/
 done
-for unit in boreal.service boreal@.service; do
+for unit in boreal.service boreal@.service boreal-backup.service boreal-backup-expire.service; do
     mkdir -p "/etc/systemd/system/$unit.d"
+    ln -sf /opt/boreal/current/systemd/sandbox.conf "/etc/systemd/system/$unit.d/"
+done
+for unit in boreal.service boreal@.service; do
     ln -sf /opt/boreal/current/systemd/node.conf "/etc/systemd/system/$unit.d/"
 done
 systemd-sysusers boreal.conf
@@ -102,7 +105,7 @@ def build(directory: Path, source: Path = SOURCE) -> Path:
     """
     if not (source / "pyproject.toml").exists():
         raise PackageError(f"{source} has no sources of Boreal; give a package that was made elsewhere")
-    requirements = [f"{name}=={version}" for name, version in sorted(_requirements("boreal").items())]
+    requirements = _requirements()
     name = f"{VERSION}-{_digest(source, requirements)}"
     archive = directory / f"boreal-{name}.tar.gz"
     if archive.exists():
@@ -174,23 +177,31 @@ def describe(archive: Path) -> Package:
     raise PackageError(f"{archive} is no package that `boreal hosts package` has made")
 
 
-def _requirements(name: str) -> dict[str, str]:
-    """The versions, as they are installed here, of all that a distribution needs: the hosts get what was tried."""
+def _requirements() -> list[str]:
+    """List what Boreal and its extra `backup` need, pinned to the versions installed here: the hosts get what was tried.
+
+    The extra need not be installed here. pip then picks its versions; it needs nothing that Boreal does not need.
+    """
     found: dict[str, str] = {}
-    looking = [name]
+    looking = [("boreal", "backup")]
     while looking:
-        for line in importlib.metadata.requires(looking.pop()) or ():
+        name, extra = looking.pop()
+        for line in importlib.metadata.requires(name) or ():
             requirement = Requirement(line)
-            wanted = canonicalize_name(requirement.name)
-            if wanted not in found and (requirement.marker is None or requirement.marker.evaluate({"extra": ""})):
-                try:
-                    found[wanted] = importlib.metadata.version(wanted)
-                except importlib.metadata.PackageNotFoundError as error:
+            wanted, marker = canonicalize_name(requirement.name), requirement.marker
+            if wanted in found or (marker is not None and not marker.evaluate({"extra": extra})):
+                continue
+            try:
+                found[wanted] = f"=={importlib.metadata.version(wanted)}"
+            except importlib.metadata.PackageNotFoundError as error:
+                if marker is None or marker.evaluate({"extra": ""}):
                     raise PackageError(
                         f"{wanted} is not installed here; run `make run` or pip install first"
                     ) from error
-                looking.append(wanted)
-    return found
+                found[wanted] = str(requirement.specifier)
+            else:
+                looking.append((wanted, ""))
+    return [name + version for name, version in sorted(found.items())]
 
 
 def _digest(source: Path, requirements: list[str]) -> str:

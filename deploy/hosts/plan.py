@@ -8,12 +8,12 @@ from __future__ import annotations
 import tomllib
 from collections.abc import Mapping
 from enum import IntEnum
-from typing import Any
+from typing import Any, Literal
 
 import msgspec
 
 from deploy.hosts.checks import Facts
-from deploy.hosts.inventory import CONFIGURATION, SETTINGS_DIRECTORY, SOCKET_UNIT
+from deploy.hosts.inventory import BACKUP_FILE, CONFIGURATION, SETTINGS_DIRECTORY, SOCKET_UNIT
 
 NOT_KEPT_BY_NODES = frozenset(("members",))
 """Settings that a running node does not need to read again: the journal knows who belongs."""
@@ -35,6 +35,7 @@ class Plan(msgspec.Struct, frozen=True):
         release: what is to run; `unpacks`: it is not there yet.
         files: texts to write, by path.
         sentences: every change, for people.
+        backup: what happens to the backup unit once all nodes are ready.
     """
 
     name: str
@@ -44,6 +45,7 @@ class Plan(msgspec.Struct, frozen=True):
     files: dict[str, str]
     effect: Effect
     sentences: list[str]
+    backup: Literal["", "start", "stop"] = ""
 
     @property
     def is_empty(self) -> bool:
@@ -77,7 +79,8 @@ def make(
         if path != CONFIGURATION and facts.files.get(path, "") != text:
             files[path] = text
             sentences.append(f"write {path}")
-            effect = max(effect, Effect.RESTART if path == SOCKET_UNIT else Effect.RELOAD)
+            if path != BACKUP_FILE:
+                effect = max(effect, Effect.RESTART if path == SOCKET_UNIT else Effect.RELOAD)
     for kind, made in credentials.items():
         files |= {f"{SETTINGS_DIRECTORY}/{kind}/{file}": text for file, text in made.items()}
         sentences.append(f"make a certificate for {kind}")
@@ -88,7 +91,14 @@ def make(
         sentences.append(
             {Effect.RELOAD: "have the node read it", Effect.RESTART: "restart the node"}.get(effect, "start the node")
         )
-    return Plan(name, release, unpacks, activates, files, effect, sentences)
+    backup: Literal["", "start", "stop"] = ""
+    if BACKUP_FILE in texts and (BACKUP_FILE in files or activates or not facts.backup_is_active):
+        backup = "start"
+        sentences.append("restart the backup" if facts.backup_is_active else "start the backup")
+    elif BACKUP_FILE not in texts and facts.files.get(BACKUP_FILE):
+        backup = "stop"
+        sentences.append("stop the backup")
+    return Plan(name, release, unpacks, activates, files, effect, sentences, backup)
 
 
 def _changed(before: dict[str, Any], after: dict[str, Any]) -> list[str]:

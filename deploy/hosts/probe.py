@@ -48,6 +48,7 @@ def look(order: dict[str, Any]) -> dict[str, Any]:
         "time": time.time(),
         "clock_is_synchronized": _output("timedatectl", "show", "--property=NTPSynchronized", "--value") == "yes",
         "is_active": is_active,
+        "backup_is_active": _output("systemctl", "is-active", "boreal-backup.service") == "active",
         "has_data": os.path.exists(os.path.join(data, "journal")),
         "home_of_user": _home("boreal"),
         "release": os.path.basename(_link(order["current"])),

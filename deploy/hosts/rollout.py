@@ -19,11 +19,13 @@ from pathlib import Path
 
 import msgspec
 
+from deploy.backup import record
 from deploy.hosts import credentials
 from deploy.hosts.checks import Facts, Finding, judge
 from deploy.hosts.inventory import (
     ACCESS_DIRECTORY,
     ACCESS_FILES,
+    BACKUP_FILE,
     CONFIGURATION,
     DATA_DIRECTORY,
     SETTINGS_DIRECTORY,
@@ -39,11 +41,14 @@ READY_SECONDS_MAX = 300
 RESTARTS_MAX = 2
 """A node that has been started anew more often than this is not going to be ready."""
 PROMOTE_SECONDS_MAX = 600.0
+BACKUP_SECONDS_MAX = 90
+"""How long to watch a starting backup. An unreachable bucket fails sooner; a large first backup continues unwatched."""
 PASSWORD = "postgres.password"
 GROUP = "boreal"
 _PROOF = "boreal_hosts_proof"
-_TEXTS = (CONFIGURATION, *ACCESS_FILES.values(), SOCKET_UNIT)
+_TEXTS = (CONFIGURATION, *ACCESS_FILES.values(), SOCKET_UNIT, BACKUP_FILE)
 """What a host may have besides certificates."""
+_BACKUP_UNITS = "boreal-backup.service boreal-backup-expire.timer"
 _JOINING = "/run/systemd/system/boreal.service.d/joining.conf"
 
 
@@ -152,6 +157,7 @@ class Rollout:
             RolloutError: a host did not become ready; it has gone back, and those after it are as they were.
             RemoteError: a command failed.
         """
+        backups = [plan for plan in plans if plan.backup]
         is_new = not any(facts.has_data for facts in self.facts.values())
         if not is_new:
             self._refuse_lost()
@@ -176,6 +182,8 @@ class Rollout:
             else:
                 self._join(plan)
             self._say(f"{plan.name} is ready after {time.monotonic() - began:.1f} s")
+        for plan in backups:
+            self._change_backup(plan)
 
     def give_up(self, name: str) -> None:
         """Take a member out whose host is gone. Raises RolloutError if it is not."""
@@ -265,6 +273,34 @@ class Rollout:
                     raise RolloutError(f"{plan.name} has no vote yet: {error}") from error
                 time.sleep(1.0)
 
+    def _change_backup(self, plan: Plan) -> None:
+        """Start or stop the backup units. Raises RemoteError, with the end of its log, if the backup does not work."""
+        remote = self._nodes.remotes[plan.name]
+        if plan.backup == "stop":
+            remote.run(
+                f"if systemctl --quiet cat {_BACKUP_UNITS} > /dev/null 2>&1; then systemctl stop {_BACKUP_UNITS}; fi\n"
+                f"rm -f {BACKUP_FILE} {DATA_DIRECTORY}/{record.FILE}"
+            )
+            return
+        outcome = remote.run(
+            f"if [ ! -e {CURRENT}/systemd/boreal-backup.service ]; then\n"
+            '    echo "this release has no backup unit: run boreal hosts upgrade" >&2; exit 1\n'
+            "fi\n"
+            f"systemctl enable --quiet {_BACKUP_UNITS}; systemctl stop {_BACKUP_UNITS}\n"
+            f"systemctl start --no-block {_BACKUP_UNITS}\n"
+            f"for _ in $(seq {2 * BACKUP_SECONDS_MAX}); do\n"
+            "    sleep 0.5\n"
+            '    case "$(systemctl show --property=SubState --value boreal-backup)" in\n'
+            '        running) echo "is up to date"; exit 0 ;;\n'
+            '        auto-restart* | failed) echo "the backup fails; the end of its log:" >&2\n'
+            "            journalctl --unit=boreal-backup --identifier=boreal --lines=3 --no-pager --output=cat >&2\n"
+            "            exit 1 ;;\n"
+            "    esac\n"
+            "done\n"
+            'echo "is still catching up; boreal hosts status shows when it has"'
+        )
+        self._say(f"the backup of {plan.name} {outcome.strip()}")
+
     def _start(self, plan: Plan) -> None:
         """Anew, if the node runs. Whether that goes well is seen by `_wait`, which tells what the node said."""
         if not self._nodes.is_gateway(plan.name):
@@ -303,6 +339,11 @@ class Rollout:
         )
 
     # ── when all are ready ─────────────────────────────────────────────────────────────────────────────────────────
+
+    @property
+    def lacks_backup(self) -> bool:
+        """Whether the inventory configures no backup."""
+        return self._nodes.inventory.backup is None
 
     @property
     def lacks_password(self) -> bool:

@@ -5,6 +5,7 @@ Method: inventories as a person would write them, and hosts as they describe the
 
 from __future__ import annotations
 
+import subprocess
 from pathlib import Path
 
 import msgspec
@@ -12,10 +13,10 @@ import pytest
 
 from deploy.certificates import make_authority, make_token_key
 from deploy.config import ConfigError
-from deploy.hosts import credentials, plan
+from deploy.hosts import credentials, package, plan
 from deploy.hosts.checks import Facts, judge
-from deploy.hosts.inventory import ACCESS_FILES, CONFIGURATION, SOCKET_UNIT, Inventory, kept_beside, read
-from deploy.hosts.nodes import IDLE, problems
+from deploy.hosts.inventory import ACCESS_FILES, BACKUP_FILE, CONFIGURATION, SOCKET_UNIT, Inventory, kept_beside, read
+from deploy.hosts.nodes import IDLE, NO_BACKUP, backup_state, problems
 from deploy.hosts.package import Package
 from deploy.hosts.plan import Effect
 from tests.deploy.test_status import status
@@ -265,3 +266,76 @@ def test_certificates(file: Path) -> None:
     assert not credentials.is_good(files["node.pem"], issuer, "n1", "10.0.1.2")
     assert not credentials.is_good(files["node.pem"], (clients / "ca.pem").read_text(), "n1", "10.0.1.1")
     assert not list(kept.rglob("*node*"))  # keys of nodes do not stay here
+
+
+KEY = "age1" + "q" * 58
+BACKUP = f"""
+[backup]
+target = "s3://backups/shop"
+encrypt_to = ["{KEY}", "ssh-ed25519 AAAAC3Nz ann@desk"]
+credentials_file = "s3.env"
+keep_days = 30
+"""
+
+
+@pytest.fixture
+def backed_up(file: Path) -> Inventory:
+    file.with_name("s3.env").write_text("# of the bucket\nexport AWS_SECRET_ACCESS_KEY='a \"$b`\\c'\n")
+    file.write_text(SHOP + BACKUP)
+    return read(file)
+
+
+def test_the_backup_environment(backed_up: Inventory, file: Path) -> None:
+    assert [BACKUP_FILE in backed_up.files(name, file.parent) for name in backed_up.hosts] == [True, True, False]
+    script = backed_up.files("n1", file.parent)[BACKUP_FILE]
+    script += 'printf "%s\\n" "$AWS_SECRET_ACCESS_KEY" "$BACKUP_TARGET" "$BACKUP_KEEP_DAYS" "$BACKUP_OPTIONS"'
+    assert subprocess.run(["sh", "-c", script], capture_output=True, text=True, check=True).stdout.splitlines() == [
+        'a "$b`\\c',
+        "s3://backups/shop",
+        "30",
+        f"--every 5 --encrypt-to {KEY} --encrypt-to 'ssh-ed25519 AAAAC3Nz'",
+    ]
+
+
+@pytest.mark.usefixtures("backed_up")
+@pytest.mark.parametrize(
+    ("before", "after", "message"),
+    [
+        ("encrypt_to =", "# ", "encrypt_to"),
+        (KEY, "AGE-SECRET-KEY-1", "entry 1 is no public key"),
+        ("s3://backups/shop", "/mnt/backups", "backup.target"),
+        ("s3.env", "missing.env", "missing.env"),
+        ("s3.env", "shop.toml", "line 2 is not NAME=value"),
+    ],
+)
+def test_backup_sections_that_do_not_fit(file: Path, before: str, after: str, message: str) -> None:
+    file.write_text(SHOP + BACKUP.replace(before, after))
+    with pytest.raises(ConfigError, match=message):
+        read(file)
+
+
+def test_the_backup_starts_and_stops_without_the_node(backed_up: Inventory, file: Path) -> None:
+    wanted = backed_up.files("n1", file.parent)
+    without = {CONFIGURATION: wanted[CONFIGURATION]}
+
+    def planned(present: dict[str, str], texts: dict[str, str], *, is_active: bool) -> tuple[Effect, str]:
+        facts = msgspec.structs.replace(BARE, is_active=True, release="r", files=present, backup_is_active=is_active)
+        made = plan.make("n1", facts, "r", texts, {})
+        return made.effect, made.backup
+
+    assert planned(without, wanted, is_active=False) == (Effect.NONE, "start")
+    assert planned(wanted, wanted, is_active=False) == (Effect.NONE, "start")
+    assert planned(wanted, wanted, is_active=True) == (Effect.NONE, "")
+    assert planned(wanted, without, is_active=True) == (Effect.NONE, "stop")
+
+
+def test_status_says_when_there_is_no_backup(backed_up: Inventory) -> None:
+    without, with_backup = status(), msgspec.structs.replace(status(), backup_at="2026-01-31T12:00:00Z")
+    assert backup_state(msgspec.structs.replace(backed_up, backup=None), {"n1": without}) == [NO_BACKUP]
+    missing, last = backup_state(backed_up, {"n1": with_backup, "n2": without, "n3": without})
+    assert missing.startswith("n2: There is no backup")
+    assert "2026-01-31T12:00:00Z" in last
+
+
+def test_the_package_has_what_backups_need() -> None:
+    assert {"obstore", "pyrage"} <= {requirement.partition("=")[0] for requirement in package._requirements()}

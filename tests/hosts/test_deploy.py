@@ -23,8 +23,10 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from deploy.backup.sealing import make_key
 from deploy.hosts.package import build, describe
 from tests.hosts.machines import TOOLS, Machine, Machines
+from tests.server import Server
 
 ROOT = Path(__file__).parent.parent.parent
 PAGE = (ROOT / "docs" / "operating.md").read_text("utf-8")
@@ -152,6 +154,7 @@ def process(machine: Machine) -> str:
 
 
 def test_deploy(operator: Operator, package: Path) -> None:
+    assert "Boreal is not installed there" in operator.hosts("status", fails=True)
     assert "start the node" in operator.hosts("check", "--package", package)
     said = operator.hosts("deploy", "--package", package, "--yes")
     assert "written in north (n1), read in south (n2)" in said
@@ -186,6 +189,76 @@ def test_settings_and_certificates(operator: Operator) -> None:
     assert operator.hosts("deploy", "--yes", fails=True).count("goes back") == 1
     operator.inventory.write_text(text.replace("retention_hours = 48", "retention_hours = 36"))
     assert operator.hosts("deploy", "--yes").count("is as the inventory says") == 3
+
+
+@contextmanager
+def bucket_for(operator: Operator) -> Iterator[dict[str, str]]:
+    """Run an S3 server on the operator's side of the bridge; the variables with which clients get in."""
+    command = operator.machines.inside(sys.executable, "-m", "tests.bucket", "10.0.0.1")
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, cwd=ROOT) as server:
+        assert server.stdout is not None
+        yield json.loads(server.stdout.readline())
+
+
+def test_backup(operator: Operator, tmp_path: Path) -> None:
+    """docs/backups.md, "On deployed hosts": encrypted, into a bucket, also after a power cut; and back from there."""
+    assert "There is no backup" in operator.hosts("status")
+    text, (n1, n2, n3, _) = operator.inventory.read_text(), operator.machines.all
+    before = [process(machine) for machine in (n1, n2, n3)]
+    page = (ROOT / "docs" / "backups.md").read_text("utf-8")
+    section = page[page.index("    [backup]") :].partition("\n\n")[0].replace("age1…", make_key(tmp_path / "key"))
+    operator.inventory.write_text(f"{text}\n{section}\n")
+    with bucket_for(operator) as variables:
+        lines = [f"{name}={value}" for name, value in variables.items()]
+        credentials = operator.inventory.with_name("s3.env")
+        credentials.write_text("\n".join([*lines, "AWS_SECRET_ACCESS_KEY=wrong"]))
+        assert "cannot read s3://backups/shop" in operator.hosts("deploy", "--yes", fails=True)
+        assert "n1: There is no backup from this host" in operator.hosts("status")
+        credentials.write_text("\n".join(lines))
+        assert operator.hosts("deploy", "--yes").count("is up to date") == 2
+        assert operator.hosts("deploy", "--yes").count("is as the inventory says") == 3
+        assert [process(machine) for machine in (n1, n2, n3)] == before
+        assert "The last backup was at" in operator.hosts("status")
+
+        def boreal(*words: str | Path) -> subprocess.CompletedProcess[str]:
+            return operator.machines.operate("env", *lines, sys.executable, "-m", "deploy.cli", *words)
+
+        n2.run("systemctl stop boreal-backup")
+        n1.power_off()
+        n1.boot(operator.machines.base)
+        while boreal("hosts", "status", operator.inventory).returncode:
+            time.sleep(1)
+        operator.ask("n2", "CREATE TABLE backed_up AS SELECT generate_series(1, 1000) AS n")
+        position = int(operator.ask("n2", "SELECT max(position) FROM sys.journal"))
+        while json.loads(boreal("backup", "list", "s3://backups/shop", "--json").stdout)["spans"][0]["last"] < position:
+            time.sleep(1)
+        # The unit's sandbox must allow a copy of the tables, too.
+        n1.run("sed -i 's/--every/--base --every/' /etc/boreal/backup.env; systemctl restart boreal-backup")
+        listed = json.loads(boreal("backup", "list", "s3://backups/shop", "--json").stdout)
+        assert (len(listed["bases"]), listed["unencrypted"]) == (1, 0)
+        n1.run("systemctl is-active boreal-backup-expire.timer; systemctl start boreal-backup-expire")
+        assert "removed: 0 pieces" in n1.run("journalctl --sync; journalctl --unit=boreal-backup-expire")
+        server = Server(tmp_path / "restored")
+        done = boreal("restore", "s3://backups/shop", "--data", server.data, "--key", tmp_path / "key")
+        assert done.returncode == 0, done.stderr
+        with server, server.connect() as connection:
+            assert connection.execute("SELECT count(*) FROM backed_up").fetchone() == (1000,)
+        operator.inventory.write_text(text)
+        assert operator.hosts("deploy", "--yes").count("stop the backup") == 2
+    assert n1.run("systemctl is-active boreal-backup || true").strip() == "inactive"
+    assert "There is no backup" in operator.hosts("status")
+
+
+def test_the_http_port_for_others(operator: Operator) -> None:
+    text = operator.inventory.read_text()
+    operator.inventory.write_text(text.replace("[settings]", '[settings]\nhttp_host = "0.0.0.0"', 1))
+    operator.hosts("deploy", "--yes")
+    code = "import sys, urllib.request as r; r.build_opener(r.ProxyHandler({})).open(sys.argv[1])"
+    for name in ("n1", "n3"):
+        url = f"http://{ADDRESSES[name]}:8433"
+        assert operator.machines.operate(sys.executable, "-c", code, f"{url}/ready").returncode == 0
+        assert "HTTP Error 40" in operator.machines.operate(sys.executable, "-c", code, f"{url}/status").stderr
+    operator.machines.all[0].run("/usr/local/bin/boreal status")
 
 
 def test_upgrade(operator: Operator, package: Path) -> None:
@@ -320,7 +393,7 @@ def test_who_may_come_in(operator: Operator) -> None:
 def test_units(operator: Operator) -> None:
     n1 = operator.machines.all[0]
     units = n1.run("cd /etc/systemd/system; ls -d boreal*.service boreal*.socket").split()
-    assert len(units) == 4
+    assert len(units) == 6
     for unit in units:
         instance = unit.replace("@", "@gateway")
         assert n1.run(f"systemd-analyze verify {instance} 2>&1") == ""
