@@ -32,6 +32,7 @@ from frontend.sql.planner.leakproof import is_leakproof
 from frontend.sql.planner.subqueries import pulled_up, split, without_match
 from frontend.types import oids
 from frontend.types.registry import type_by_oid
+from storage.optimizations import ENABLED
 
 TRUE = logical.Constant(type=oids.BOOL, value=True)
 FALSE = logical.Constant(type=oids.BOOL, value=False)
@@ -63,36 +64,14 @@ def _rewrite_subqueries(plan: logical.Plan) -> logical.Plan:
 
 
 def _simplify_node(plan: logical.Plan) -> logical.Plan:
-    changes: dict[str, object] = {}
-    for name in walk.child_fields(type(plan)):
-        value = getattr(plan, name)
-        if isinstance(value, logical.Plan) or (
-            isinstance(value, tuple) and value and isinstance(value[0], logical.Plan | logical.CteDefinition)
-        ):
-            continue
-        new = _simplify_tree(value)
-        if new is not value:
-            changes[name] = new
-    return replace(plan, **changes) if changes else plan  # type: ignore[arg-type]
+    return walk.map_children(plan, _simplify_tree)
 
 
 def _simplify_tree(node: object) -> object:
     """Bottom-up over one node's expressions, not into subquery plans."""
-    if isinstance(node, tuple):
-        items = [_simplify_tree(item) for item in node]
-        return node if all(new is old for new, old in zip(items, node, strict=True)) else tuple(items)
-    if isinstance(node, logical.Plan) or not isinstance(node, walk._WALKED):
+    if isinstance(node, logical.Plan | logical.Constant | logical.ColumnRef | logical.ParameterRef):
         return node
-    if isinstance(node, logical.Constant | logical.ColumnRef | logical.ParameterRef):
-        return node
-    changes: dict[str, object] = {}
-    for name in walk.child_fields(type(node)):
-        old = getattr(node, name)
-        new = _simplify_tree(old)
-        if new is not old:
-            changes[name] = new
-    if changes:
-        node = replace(node, **changes)  # type: ignore[arg-type]
+    node = walk.map_children(node, _simplify_tree)
     return simplify(node) if isinstance(node, logical.Expression) else node
 
 
@@ -100,6 +79,8 @@ def simplify(expression: logical.Expression) -> logical.Expression:
     """One expression whose parts are simple already."""
     if isinstance(expression, logical.Call):
         return by_date(_fold(expression))
+    if not ENABLED.boolean_simplification and not isinstance(expression, logical.Cast | logical.ApplyTypmod):
+        return expression
     if isinstance(expression, logical.BooleanOperation):
         return _simplify_boolean(expression)
     if isinstance(expression, logical.Not):
@@ -127,6 +108,8 @@ def simplify(expression: logical.Expression) -> logical.Expression:
 
 def _fold(expression: logical.Call | logical.Cast | logical.ApplyTypmod) -> logical.Expression:
     """The value of a function of constants. Errors are raised when, and only if, it is evaluated; so is what takes long."""
+    if not ENABLED.constant_folding:
+        return expression
     try:
         if isinstance(expression, logical.ApplyTypmod):
             return _value_with_typmod(expression)
@@ -203,7 +186,7 @@ def _simplify_boolean(expression: logical.BooleanOperation) -> logical.Expressio
     if len(parts) == 1:
         return parts[0]
     if decisive:
-        parts = _equalities_to_list(parts)
+        parts = _equalities_to_list(parts) if ENABLED.or_to_in_list else parts
         if len(parts) == 1:
             return parts[0]
         return _with_shared_parts(replace(expression, arguments=tuple(parts)))
@@ -218,7 +201,7 @@ def _with_shared_parts(expression: logical.BooleanOperation) -> logical.Expressi
         for part in arms[0]
         if all(any(part == other for other in arm) for arm in arms[1:]) and not walk.is_volatile(part)
     ]
-    if not shared:
+    if not shared or not ENABLED.or_factoring:
         return expression
     rest = [[part for part in arm if not any(part == other for other in shared)] for arm in arms]
     if not all(rest):
@@ -308,7 +291,7 @@ def _simplify_case(case: logical.CaseExpression) -> logical.Expression:
 
 
 def _inline_with(plan: logical.Plan) -> logical.Plan:
-    if not isinstance(plan, logical.With):
+    if not isinstance(plan, logical.With) or not ENABLED.cte_inlining:
         return plan
     kept: list[logical.CteDefinition] = []
     body = plan.body
@@ -318,9 +301,7 @@ def _inline_with(plan: logical.Plan) -> logical.Plan:
         uses = [
             item for item in walk.walk((tuple(ctes), body)) if isinstance(item, logical.CteScan) and item.cte == cte.id
         ]
-        simple = (
-            cte.recursive_step is None and not cte.modifies and not walk.is_volatile(cte.plan) and not _locks(cte.plan)
-        )
+        simple = cte.recursive_step is None and not cte.modifies and not walk.has_effects(cte.plan)
         if not uses and simple:
             continue
         wanted = cte.materialized is False or (cte.materialized is None and len(uses) == 1)
@@ -345,36 +326,11 @@ def _inline_with(plan: logical.Plan) -> logical.Plan:
             )
             return logical.Project(columns=node.columns, input=cte.plan, expressions=expressions)
 
-        body = _everywhere(body, inlined)
-        ctes = [
-            replace(
-                other,
-                plan=_everywhere(other.plan, inlined),
-                recursive_step=None if other.recursive_step is None else _everywhere(other.recursive_step, inlined),
-            )
-            for other in ctes
-        ]
+        others, body = walk.rewrite_plans((tuple(ctes), body), inlined, subqueries=True)
+        ctes = list(others)
     if not kept:
         return body
     return replace(plan, ctes=tuple(kept), body=body)
-
-
-def _locks(plan: logical.Plan) -> bool:
-    return any(isinstance(item, logical.LockRows) for item in walk.walk(plan))
-
-
-def _everywhere(plan: logical.Plan, function: object) -> logical.Plan:
-    """rewrite_plans, in subqueries of expressions too."""
-
-    def inner(expression: logical.Expression) -> logical.Expression | None:
-        if isinstance(expression, walk.SUBQUERIES):
-            changes: dict[str, object] = {"plan": _everywhere(expression.plan, function)}
-            if isinstance(expression, logical.QuantifiedSubquery):
-                changes["operands"] = walk.rewrite(expression.operands, inner)
-            return replace(expression, **changes)  # type: ignore[arg-type]
-        return None
-
-    return walk.rewrite_plans(walk.rewrite(plan, inner), function)  # type: ignore[arg-type]
 
 
 # ── pushing down ────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -384,11 +340,18 @@ def _movable(condition: logical.Expression) -> bool:
     return not walk.is_volatile(condition)
 
 
+def _evaluation_order(condition: logical.Expression) -> int:
+    """Put first the conditions that cannot fail, which may protect others (kind = 'n' AND value::int > 2), and subqueries last."""
+    return 2 if has_subquery(condition) else 0 if is_leakproof(condition) else 1
+
+
 def push(plan: logical.Plan, conditions: list[logical.Expression]) -> logical.Plan:
     """The plan under `conditions` (a conjunction over its columns and outer ones), each as deep as it may go."""
     if conditions:
         conditions = [condition for condition in conditions if condition != TRUE]
-        conditions.sort(key=has_subquery)  # what is cheap decides first
+        conditions.sort(key=_evaluation_order)
+        if not ENABLED.filter_pushdown:
+            return filtered(push(plan, []), conditions)
     if isinstance(plan, logical.Filter):
         return _push_filter(plan, conditions)
     if isinstance(plan, logical.Project):
@@ -399,7 +362,7 @@ def push(plan: logical.Plan, conditions: list[logical.Expression]) -> logical.Pl
         return _push_set_operation(plan, conditions)
     if isinstance(plan, logical.Aggregate):
         return _push_aggregate(plan, conditions)
-    if isinstance(plan, logical.Sort):
+    if isinstance(plan, logical.Sort | logical.LockRows):
         down, above = split(conditions, _movable)
         return filtered(replace(plan, input=push(plan.input, down)), above)
     if isinstance(plan, logical.Distinct):
@@ -512,9 +475,10 @@ def _push_join(plan: logical.Join, conditions: list[logical.Expression]) -> logi
         return push(unmatched, conditions)
     left_ids, right_ids = produced(plan.left), produced(plan.right)
     kind = plan.kind
-    if kind in ("left", "full") and any(_rejects_null(item, right_ids) for item in conditions):
+    strict = conditions if ENABLED.outer_join_reduction else []
+    if kind in ("left", "full") and any(_rejects_null(item, right_ids) for item in strict):
         kind = "inner" if kind == "left" else "right"
-    if kind in ("right", "full") and any(_rejects_null(item, left_ids) for item in conditions):
+    if kind in ("right", "full") and any(_rejects_null(item, left_ids) for item in strict):
         kind = "inner" if kind == "right" else "left"
     plan = replace(plan, kind=kind)
     own = conjuncts(plan.condition)
@@ -549,10 +513,11 @@ def _push_join(plan: logical.Join, conditions: list[logical.Expression]) -> logi
     if not plan.lateral:
         for_right: list[logical.Expression] = []
         for_left: list[logical.Expression] = []
+        repeatable = [condition for condition in stay if _movable(condition)]
         if kind in ("inner", "left", "semi", "anti"):
-            for_right = [*_implied(to_left, stay, right_ids), *_sides_of_or(stay, plan.right)]
+            for_right = [*_implied(to_left, repeatable, right_ids), *_sides_of_or(repeatable, plan.right)]
         if kind in ("inner", "right", "semi"):
-            for_left = [*_implied(to_right, stay, left_ids), *_sides_of_or(stay, plan.left)]
+            for_left = [*_implied(to_right, repeatable, left_ids), *_sides_of_or(repeatable, plan.left)]
         to_left, to_right = [*to_left, *for_left], [*to_right, *for_right]
     left = push(plan.left, to_left)
     right = push(plan.right, to_right)
@@ -572,7 +537,7 @@ def _implied(
             if isinstance(column, logical.ColumnRef) and isinstance(value, logical.Constant | logical.ParameterRef):
                 values[column.id] = value
     found: list[logical.Expression] = []
-    for condition in joining if values else ():
+    for condition in joining if values and ENABLED.implied_conditions else ():
         if isinstance(condition, logical.Call) and is_plain_equality(condition):
             used = references(condition)
             if used & values.keys() and used & other and used <= other | values.keys():
@@ -593,7 +558,7 @@ def _sides_of_or(joining: Sequence[logical.Expression], side: logical.Plan) -> l
             [part for part in conjuncts(arm) if references(part) and references(part) <= ids]
             for arm in condition.arguments
         ]
-        if not all(arms):
+        if not all(arms) or not ENABLED.or_side_conditions:
             continue
         implied = _simplified(replace(condition, arguments=tuple([conjunction(arm) or TRUE for arm in arms])))
         if not any(isinstance(item, logical.Filter) and implied in conjuncts(item.condition) for item in _below(side)):

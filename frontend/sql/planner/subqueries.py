@@ -16,6 +16,8 @@ from frontend.sql.plan import logical, walk
 from frontend.sql.plan.walk import conjuncts
 from frontend.sql.planner.access import conjunction, filtered, has_subquery
 from frontend.sql.planner.nullability import never_null
+from frontend.types import oids
+from storage.optimizations import ENABLED
 
 _SUPPLIES_VALUES = (
     logical.CaseExpression, logical.DistinctTest, logical.InList, logical.NullIf, logical.Quantified, logical.RowComparison,
@@ -35,6 +37,8 @@ def split(
 
 def pulled_up(source: logical.Plan, condition: logical.Expression) -> logical.Plan | None:
     """A join of `source` that has the rows for which a subquery condition is TRUE; None where it stays an expression."""
+    if not ENABLED.subquery_joins:
+        return None
     if isinstance(condition, logical.Exists):
         return _exists_join(source, condition, "semi")
     if isinstance(condition, logical.Not) and isinstance(condition.operand, logical.Exists):
@@ -150,7 +154,10 @@ def _opened(source: logical.Plan, plan: logical.Plan) -> tuple[logical.Plan, lis
         if inner is None:
             return None
         right, conditions = inner
-        return filtered(right, down), [*correlated, *conditions]
+        if plan.security:  # the barrier stays, so the conditions that are taken out cannot come back below it
+            kept = conjunction(down) or logical.Constant(type=oids.BOOL, value=True)
+            return replace(plan, columns=right.columns, input=right, condition=kept), [*conditions, *correlated]
+        return filtered(right, down), [*conditions, *correlated]
     if isinstance(plan, logical.Join) and plan.kind == "inner" and not plan.lateral:
         left, right_side = _opened(source, plan.left), _opened(source, plan.right)
         if left is None or right_side is None:
@@ -167,8 +174,10 @@ def without_match(plan: logical.Join, conditions: Sequence[logical.Expression]) 
     right_ids = produced(plan.right)
     for condition in conditions:
         if (
-            isinstance(condition, logical.NullTest)
+            ENABLED.anti_joins
+            and isinstance(condition, logical.NullTest)
             and not condition.negated
+            and not condition.row  # a composite value whose fields are all NULL is NULL, too
             and isinstance(condition.operand, logical.ColumnRef)
             and condition.operand.id in right_ids
             and never_null(plan.right, condition.operand.id)
