@@ -168,7 +168,9 @@ class BucketTarget:
                 retry_config={"retry_timeout": timedelta(seconds=RETRY_SECONDS)},
             )
         except (obstore.exceptions.BaseError, ValueError) as error:
-            raise BackupError(f"{address}: {error}") from error
+            if "No CA certificates" in str(error):  # the client needs them even for http://
+                raise BackupError(f"{address}: this host has no CA certificates: install ca-certificates") from error
+            raise BackupError(f"{address}: {_first_line(error)}") from error
 
     def __str__(self) -> str:
         return self._address

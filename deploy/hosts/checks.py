@@ -56,6 +56,7 @@ class Facts(msgspec.Struct, frozen=True):
     files: dict[str, str]
     taken: dict[str, str]
     backup_is_active: bool = False
+    has_ca_certificates: bool = True
 
 
 class Finding(msgspec.Struct, frozen=True):

@@ -15,6 +15,7 @@ import platform
 import pwd
 import shutil
 import socket
+import ssl
 import statistics
 import subprocess
 import sys
@@ -42,6 +43,7 @@ def look(order: dict[str, Any]) -> dict[str, Any]:
         "is_root": os.geteuid() == 0,
         "has_systemd": os.path.isdir("/run/systemd/system"),
         "has_cpp_library": _loads("libstdc++.so.6"),
+        "has_ca_certificates": _has_ca_certificates(),
         "memory_bytes": os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"),
         "disk_free_bytes": shutil.disk_usage(existing).free,
         "synchronization_ms": _synchronization_ms(existing),
@@ -96,6 +98,11 @@ def _output(*command: str) -> str:
         )
     except OSError:
         return ""
+
+
+def _has_ca_certificates() -> bool:
+    paths = ssl.get_default_verify_paths()
+    return paths.cafile is not None or bool(paths.capath and os.listdir(paths.capath))
 
 
 def _loads(library: str) -> bool:

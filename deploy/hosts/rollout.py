@@ -108,6 +108,9 @@ class Rollout:
         findings = {
             name: judge(configurations[name], facts, self._package, ahead) for name, (facts, ahead) in answers.items()
         }
+        for name in self._nodes.inventory.backup_hosts:
+            if not self.facts[name].has_ca_certificates:
+                findings[name].append(Finding("the backup needs CA certificates: apt-get install ca-certificates"))
         if not all(facts.is_active for facts in self.facts.values()):
             for name, unreached in self._meet().items():
                 findings[name] += [self._wall(name, other, reason) for other, reason in unreached.items()]

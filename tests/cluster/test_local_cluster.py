@@ -217,7 +217,7 @@ def test_one_of_three_waits_for_the_others(tmp_path: Path) -> None:
     try:
         made.start("n1")
         until(lambda: "waits for a majority" in made.log("n1").read_text(), made)
-        status = made.status("n1")
+        status = made.status("n1", WITHIN_SECONDS)
         assert status is not None
         assert status.cluster is not None
         assert (status.ready, status.leader, status.cluster.leader, status.cluster.has_majority) == (

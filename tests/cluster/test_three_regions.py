@@ -275,7 +275,7 @@ def test_what_is_acknowledged_in_one_region_is_read_in_the_other(cluster: LocalC
 def test_status_of_every_node(cluster: LocalCluster) -> None:
     leader = lead(cluster)
     for node in cluster.nodes:
-        status = cluster.status(node.name)
+        status = cluster.status(node.name, WITHIN_SECONDS)
         assert status is not None
         assert status.cluster is not None
         assert (status.ready, status.cluster.leader, status.region) == (True, leader, node.region)
@@ -326,7 +326,7 @@ def test_kill_nine_of_the_leader(cluster: LocalCluster) -> None:
     cluster.kill(leader)
     seconds = insert_until_committed(cluster, other, 3001)
     print(f"the first commit after the leader's death took {seconds:.2f} s")
-    assert cluster.leader() == other or cluster.status("n3") is not None
+    assert cluster.leader() == other or cluster.status("n3", WITHIN_SECONDS) is not None
     cluster.start(leader)
     cluster.wait_until_ready([leader])
     insert_until_committed(cluster, leader, 3002)
@@ -446,7 +446,7 @@ def test_a_minority_refuses_writes(cluster: LocalCluster) -> None:
     other = next(name for name in full_nodes(cluster) if name != leader)
     with connect(cluster, leader) as connection:
         count = value(connection, "SELECT count(*) FROM t")
-    status = cluster.status(leader)
+    status = cluster.status(leader, WITHIN_SECONDS)
     assert status is not None
     past = f"AS OF POSITION {status.position}"
     with connect(cluster, leader) as cut_off:
@@ -479,7 +479,7 @@ def test_a_minority_refuses_writes(cluster: LocalCluster) -> None:
             assert value(cut_off, "FETCH c") == count
         with pytest.raises(psycopg.errors.CannotConnectNow):
             cut_off.execute("SELECT count(*) FROM t", prepare=True)
-    status = cluster.status(leader)
+    status = cluster.status(leader, WITHIN_SECONDS)
     assert status is not None
     assert "majority" in status.waiting_for
     cluster.heal()
@@ -525,7 +525,7 @@ def test_a_table_made_in_one_region_is_known_in_the_other_at_once(cluster: Local
                 table = f"made_{number}"
                 for suffix, prepare in (("_a", False), ("_b", True)):
                     here.execute(f"CREATE TABLE {table}{suffix} (id int)".encode())
-                    status = cluster.status(leader)
+                    status = cluster.status(leader, WITHIN_SECONDS)
                     assert status is not None
                     past = f"SELECT * FROM {table}{suffix} AS OF POSITION {status.position}"
                     assert there.execute(past.encode(), prepare=prepare).fetchall() == []
@@ -578,7 +578,7 @@ def test_a_follower_without_a_vote(cluster: LocalCluster) -> None:
         connection.execute("INSERT INTO t VALUES (8000)")
     assert rows(cluster, full_nodes(cluster)[0]) == [*expected, 8000]
     leader = lead(cluster)
-    status = cluster.status(leader)
+    status = cluster.status(leader, WITHIN_SECONDS)
     assert status is not None
     assert status.cluster is not None
     assert [(each.name, each.role) for each in status.cluster.members if not each.voter] == [("n4", "learner")]
@@ -595,7 +595,7 @@ def test_a_follower_without_a_vote(cluster: LocalCluster) -> None:
 
 def test_a_voter_joins_and_leads(cluster: LocalCluster) -> None:
     cluster.join("n5", vote=True)
-    status = cluster.status(lead(cluster))
+    status = cluster.status(lead(cluster), WITHIN_SECONDS)
     assert status is not None
     assert status.cluster is not None
     assert [each.name for each in status.cluster.members if each.voter] == ["n1", "n2", "n3", "n5"]

@@ -20,7 +20,7 @@ import time
 from pathlib import Path
 
 SUITE = "bookworm"
-PACKAGES = "systemd,systemd-sysv,dbus,libpam-systemd,openssh-server,iproute2,procps,python3,libstdc++6"
+PACKAGES = "systemd,systemd-sysv,dbus,libpam-systemd,openssh-server,iproute2,procps,python3,libstdc++6,ca-certificates"
 BOOT_SECONDS_MAX = 120.0
 BLKIO = Path("/sys/fs/cgroup/blkio")
 """Where the kernel's first kind of control groups is in use, which limits disks there."""
@@ -44,7 +44,7 @@ def run(*command: str | Path, **options: object) -> str:
 def build(base: Path) -> None:
     """Make the tree that all hosts share, unless it is there."""
     ready = base / ".ready"
-    if ready.exists():
+    if ready.exists() and ready.read_text() == PACKAGES:
         return
     shutil.rmtree(base, ignore_errors=True)
     run("mmdebstrap", "--quiet", "--variant=apt", f"--include={PACKAGES}", SUITE, base)
@@ -59,7 +59,7 @@ def build(base: Path) -> None:
     run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key)
     (base / "root/.ssh").mkdir(mode=0o700, exist_ok=True)  # newer releases of Debian have it
     shutil.copy(f"{key}.pub", base / "root/.ssh/authorized_keys")
-    ready.touch()
+    ready.write_text(PACKAGES)
 
 
 class Machine:

@@ -212,6 +212,9 @@ def test_backup(operator: Operator, tmp_path: Path) -> None:
         lines = [f"{name}={value}" for name, value in variables.items()]
         credentials = operator.inventory.with_name("s3.env")
         credentials.write_text("\n".join([*lines, "AWS_SECRET_ACCESS_KEY=wrong"]))
+        n1.run("mv /etc/ssl/certs /etc/ssl/hidden")
+        assert "n1: the backup needs CA certificates" in operator.hosts("check", fails=True)
+        n1.run("mv /etc/ssl/hidden /etc/ssl/certs")
         assert "cannot read s3://backups/shop" in operator.hosts("deploy", "--yes", fails=True)
         assert "n1: There is no backup from this host" in operator.hosts("status")
         credentials.write_text("\n".join(lines))

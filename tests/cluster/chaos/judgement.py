@@ -74,7 +74,7 @@ def converge(cluster: LocalCluster) -> list[str]:
     """Wait until every member has every event."""
     deadline = time.monotonic() + CONVERGE_SECONDS_MAX
     while True:
-        statuses = [cluster.status(node.name) for node in cluster.nodes]
+        statuses = [cluster.status(node.name, CONVERGE_SECONDS_MAX) for node in cluster.nodes]
         found = [
             {status.journal_position, status.position if "storage" in status.roles else status.journal_position}
             for status in statuses
@@ -132,7 +132,8 @@ def _read_all(
 
 def position(cluster: LocalCluster) -> int:
     """How many events every member has."""
-    return min(status.journal_position for node in cluster.nodes if (status := cluster.status(node.name)) is not None)
+    statuses = [cluster.status(node.name, CONVERGE_SECONDS_MAX) for node in cluster.nodes]
+    return min(status.journal_position for status in statuses if status is not None)
 
 
 def compare_logs(cluster: LocalCluster, asked: int) -> tuple[list[Event], list[str]]:
