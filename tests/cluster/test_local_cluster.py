@@ -23,6 +23,7 @@ import pytest
 from deploy.cluster import ClusterError, LocalCluster, parse_duration_us, parse_wan
 from deploy.config import ConfigError, load
 from loadtest.target import foreign_environment, free_port
+from tests.stopwatch import stopwatch
 
 ROOT = Path(__file__).parent.parent.parent
 WITHIN_SECONDS = 60.0
@@ -231,10 +232,10 @@ def test_one_of_three_waits_for_the_others(tmp_path: Path) -> None:
             urllib.request.urlopen(f"{made.nodes[0].url}/ready", timeout=30)
         with psycopg.connect(made.nodes[0].dsn, autocommit=True) as connection:
             for sql in ("CREATE TABLE t (id int)", "SELECT count(*) FROM pg_class"):
-                began = time.monotonic()
+                elapsed = stopwatch(*filter(None, [made.process("n1")]))
                 with pytest.raises(psycopg.errors.CannotConnectNow):
                     connection.execute(sql)
-                assert time.monotonic() - began < 3
+                assert elapsed() < 3
     finally:
         assert made.stop() == []
 

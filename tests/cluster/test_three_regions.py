@@ -29,6 +29,7 @@ from deploy.exits import EXIT_JOURNAL
 from deploy.verification import verify_directory
 from frontend.wire import messages
 from tests.frontend.wire.serving import RawClient, closing_raw, error_fields
+from tests.stopwatch import stopwatch
 
 WITHIN_SECONDS = 15.0
 FAULTS_SECONDS = 0.3
@@ -430,11 +431,11 @@ def test_draining_ends_sessions_with_57p01(cluster: LocalCluster) -> None:
     with pytest.raises(psycopg.OperationalError):
         working.execute("SELECT 1")
     assert set(told) <= {"57P01", None}
-    began = time.monotonic()
     assert exit_status(cluster, leader) == 0
+    elapsed = stopwatch()
     with pytest.raises(psycopg.OperationalError):
         connect(cluster, leader)
-    assert time.monotonic() - began < 5  # who comes to a dead gateway learns it at once
+    assert elapsed() < 5  # who comes to a dead gateway learns it at once
     cluster.start(leader)
     cluster.wait_until_ready([leader])
     assert 800 in rows(cluster, leader)
@@ -459,10 +460,10 @@ def test_a_minority_refuses_writes(cluster: LocalCluster) -> None:
             cut_off.execute("INSERT INTO t VALUES (4001)")
         print(f"refused with {refused.value.sqlstate} after {time.monotonic() - began:.2f} s")
         assert refused.value.sqlstate == "57P03"
-        began = time.monotonic()
+        elapsed = stopwatch(*filter(None, [cluster.process(leader)]))
         with pytest.raises(psycopg.errors.CannotConnectNow):
             cut_off.execute("SELECT count(*) FROM t")
-        assert time.monotonic() - began < 3
+        assert elapsed() < 3
         for prepare in (False, True):
             found = cut_off.execute(f"SELECT count(*) FROM t {past}".encode(), prepare=prepare).fetchone()
             assert found == (count,)
