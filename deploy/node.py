@@ -168,6 +168,11 @@ class Node:
         began = time.perf_counter()
         self._tls, access = _load_tls(config), load_access(config)
         self._limits = _wire_limits(config)
+        memory_bytes = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
+        if config.cache_bytes > memory_bytes:  # RocksDB allocates the cache's table at once
+            raise ConfigError(
+                f"cache_bytes {config.cache_bytes} is more than this host's memory of {memory_bytes} bytes"
+            )
         directory = Path(config.data_directory)
         directory.mkdir(0o700, parents=True, exist_ok=True)
         self._closing.enter_context(lock(directory))

@@ -143,3 +143,9 @@ def test_idle_exit_waits_for_a_client_that_is_logging_in() -> None:
         assert client.recv(9) == b"R\0\0\0\x08\0\0\0\0"  # AuthenticationOk
         client.close()
         assert server.process.wait(60) == 0
+
+
+@pytest.mark.parametrize(("key", "value"), [("cache_bytes", str(1 << 40)), ("pg_socket_directory", "/nonexistent")])
+def test_a_setting_that_does_not_fit_this_host_is_named(key: str, value: str, tmp_path: Path) -> None:
+    with pytest.raises(RuntimeError, match=f"{key} {value}"):
+        Server(tmp_path, **{key: value}).start()
