@@ -34,10 +34,17 @@ ALL_LETTERS: dict[AclKind, str] = {
 }
 """All privileges of a kind of object, in the order in which aclitem prints them."""
 
+HISTORY = "H"
+"""The privilege to read a table or view in the past. It is not part of GRANT ALL, and the owner always has it. It is
+stored in the ACL but left out of aclitem values, because pg_dump and drivers reject unknown privilege codes."""
+
+GRANTABLE_LETTERS: dict[AclKind, str] = {**ALL_LETTERS, "table": ALL_LETTERS["table"] + HISTORY}
+"""What can be granted by name, and what REVOKE ALL takes away."""
+
 _PUBLIC_LETTERS: dict[AclKind, str] = {"database": "Tc", "function": "X", "type": "U"}
 """What everybody may do with an object whose access list nobody has changed."""
 
-_LETTER_ORDER = "arwdDxtXUCTc"
+_LETTER_ORDER = "arwdDxtXUCTcH"
 
 Acl = tuple[AclEntry, ...]
 Owned = TypeVar("Owned", bound=CatalogObject)

@@ -6,7 +6,8 @@
                              ── relation_rights, column_rights, schema_rights …   the same for objects of the catalog
 
 All who need to know ask here: the plan of a query (`refusal`), DDL, functions like has_table_privilege, and the rows of the
-catalogue. Rights are always those of now, also for a transaction that reads in the past (`Context.authority`).
+catalogue. Current privileges always apply, also in a transaction that reads in the past (`Context.authority`). Reading
+the past takes the HISTORY privilege in addition, or else the privileges of that time (`could_read`).
 
 Privileges are letters, as in PostgreSQL's aclitem (`access_lists.py`); a letter with `*` is the right to grant it on.
 """
@@ -18,7 +19,19 @@ from functools import cache
 from typing import Literal, Protocol
 
 from frontend import memberships
-from frontend.access_lists import ALL_LETTERS, PUBLIC, Access, Acl, AclKind, access_of, default_acl, letters_of, options
+from frontend.access_lists import (
+    ALL_LETTERS,
+    GRANTABLE_LETTERS,
+    HISTORY,
+    PUBLIC,
+    Access,
+    Acl,
+    AclKind,
+    access_of,
+    default_acl,
+    letters_of,
+    options,
+)
 from frontend.builtin import facts
 from frontend.errors import SqlError
 from storage.catalog import (
@@ -26,6 +39,7 @@ from storage.catalog import (
     INFORMATION_SCHEMA_OID,
     PG_CATALOG_OID,
     READ_ALL_DATA_ROLE_OID,
+    READ_ALL_HISTORY_ROLE_OID,
     SYS_SCHEMA_OID,
     WRITE_ALL_DATA_ROLE_OID,
     AclEntry,
@@ -141,7 +155,7 @@ class Principal:
         role: its OID. A role that is not in the catalog (any more) has what everybody has, and nothing else.
     """
 
-    __slots__ = ("_sequences", "_with_rights", "catalog", "is_superuser", "role")
+    __slots__ = ("_may_grow_journal", "_sequences", "_with_rights", "catalog", "is_superuser", "role")
 
     def __init__(self, catalog: Catalog, role: int) -> None:
         self.catalog = catalog
@@ -149,6 +163,7 @@ class Principal:
         item = catalog.objects.get(role)
         self.is_superuser = isinstance(item, Role) and item.superuser
         self._with_rights: frozenset[int] | None = None
+        self._may_grow_journal: bool | None = None
         self._sequences: dict[tuple[int, str], bool] = {}
 
     # ── membership ─────────────────────────────────────────────────────────────────────────────────────────────────
@@ -168,7 +183,7 @@ class Principal:
 
     def held(self, access: Access) -> frozenset[str]:
         """The privileges on an object: by its access list, and all grant options for its owner."""
-        letters = ALL_LETTERS[access.kind]
+        letters = GRANTABLE_LETTERS[access.kind]
         if self.is_superuser:
             return options(letters).union(letters)
         roles = self.roles_with_rights
@@ -182,7 +197,13 @@ class Principal:
 
     def relation_rights(self, item: Table | View | Sequence) -> frozenset[str]:
         """The privileges on a whole relation."""
-        return self._with_all_data(self.held(access_of(item)))
+        held = self._with_all_data(self.held(access_of(item)))
+        return held | {HISTORY} if self.owns(item) or self.reads_all_history else held
+
+    @property
+    def reads_all_history(self) -> bool:
+        """Whether the role has HISTORY on every relation."""
+        return self.has_rights_of(READ_ALL_HISTORY_ROLE_OID)
 
     def _with_all_data(self, held: frozenset[str]) -> frozenset[str]:
         """With what pg_read_all_data and pg_write_all_data give on any relation."""
@@ -248,6 +269,26 @@ class Principal:
         if not self.owns(item):
             raise not_owner(object_kind(item), item.name)
 
+    @property
+    def may_grow_journal(self) -> bool:
+        """Whether the role has REPLICATION, or can write to or create a permanent relation in this database."""
+        if self._may_grow_journal is None:
+            role = self.catalog.objects.get(self.role)
+            self._may_grow_journal = (
+                self.is_superuser
+                or (isinstance(role, Role) and role.replication)
+                or any(self._may_write(item) for oid, item in self.catalog.objects.items() if not is_temporary(oid))
+            )
+        return self._may_grow_journal
+
+    def _may_write(self, item: CatalogObject) -> bool:
+        if isinstance(item, Schema):
+            return "C" in self.schema_rights(item.oid)
+        if not isinstance(item, Table | View):
+            return False
+        columns = [self.column_rights(item, column.number) for column in item.columns if column.acl]
+        return not _WRITTEN.isdisjoint(self.relation_rights(item).union(*columns))
+
     def may_use_sequence(self, oid: int, letters: str) -> bool:
         """Whether it has one of these privileges on a sequence; remembered, since each nextval asks. True for what is none."""
         found = self._sequences.get((oid, letters))
@@ -299,15 +340,46 @@ def may_tell(principal: Principal, table: Table, columns: Iterable[int]) -> bool
     )
 
 
+def earlier_principal(principal: Principal, catalog: Catalog) -> Principal | None:
+    """Return the same role over an earlier catalog; None if it did not exist then, or has gained CONNECT since."""
+    if principal.role not in catalog.objects:
+        return None
+    earlier = Principal(catalog, principal.role)
+    return earlier if "c" in earlier.database_rights() or "c" not in principal.database_rights() else None
+
+
+def could_read(principal: Principal, catalog: Catalog, table: Table, columns: Iterable[int]) -> bool:
+    """Check whether the role could SELECT these columns (attribute numbers) of all rows under an earlier catalog.
+
+    Args:
+        table: the record in `catalog`. Columns that were added later are ignored.
+    """
+    earlier = earlier_principal(principal, catalog)
+    if earlier is None or "U" not in earlier.schema_rights(table.schema):
+        return False
+    return may_tell(earlier, table, [number for number in columns if number <= len(table.columns)])
+
+
+def history_denied(kind: str, name: str) -> SqlError:
+    """Return the error (42501) for a role that lacks the HISTORY privilege."""
+    hint = "The owner can GRANT HISTORY on a table or view. Members of pg_read_all_history have it on everything."
+    return SqlError("42501", f"permission denied to read the history of {kind} {name}", hint=hint)
+
+
 def readable_columns(principal: Principal, table: int, numbers: Iterable[int]) -> list[int]:
-    """Which of these columns, by attribute number, the role may see in all rows that the table (by OID) has ever had. Rights are those of now;
-    what was dropped is for superusers only."""
+    """Return those of the columns (attribute numbers) that the role may see in all rows that a table (OID) has ever had.
+
+    This takes HISTORY and SELECT. A dropped table is for superusers only.
+    """
     if principal.is_superuser:
         return list(numbers)
     now = principal.catalog.objects.get(table)
     if not isinstance(now, Table) or is_secured(now, principal) or "U" not in principal.schema_rights(now.schema):
         return []
-    if "r" in principal.relation_rights(now):
+    held = principal.relation_rights(now)
+    if HISTORY not in held:
+        return []
+    if "r" in held:
         return list(numbers)
     return [
         number for number in numbers if 0 < number <= len(now.columns) and "r" in principal.column_rights(now, number)

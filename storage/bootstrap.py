@@ -9,6 +9,7 @@ from storage.catalog import (
     DATABASE_OWNER_ROLE_OID,
     PUBLIC_OID,
     READ_ALL_DATA_ROLE_OID,
+    READ_ALL_HISTORY_ROLE_OID,
     READ_ALL_SETTINGS_ROLE_OID,
     READ_ALL_STATS_ROLE_OID,
     SIGNAL_BACKEND_ROLE_OID,
@@ -40,8 +41,10 @@ _PREDEFINED_ROLES: dict[str, int] = {
     "pg_read_all_data": READ_ALL_DATA_ROLE_OID,
     "pg_write_all_data": WRITE_ALL_DATA_ROLE_OID,
     "pg_create_subscription": 6304,
+    "pg_read_all_history": READ_ALL_HISTORY_ROLE_OID,
 }
-"""PostgreSQL 16's predefined roles (its manual, table 22.1) and their OIDs."""
+"""PostgreSQL 16's predefined roles (its manual, table 22.1) and Boreal's own, with their OIDs. They are not stored, so a
+data directory of an earlier release has them too."""
 
 _MONITOR_IS_MEMBER_OF = ("pg_read_all_settings", "pg_read_all_stats", "pg_stat_scan_tables")
 

@@ -119,6 +119,7 @@ class Family(NamedTuple):
 
 _TABLE_LETTERS = {
     "SELECT": "r", "INSERT": "a", "UPDATE": "w", "DELETE": "d", "TRUNCATE": "D", "REFERENCES": "x", "TRIGGER": "t",
+    "HISTORY": "H",
 }  # fmt: skip
 _COLUMN_LETTERS = {"SELECT": "r", "INSERT": "a", "UPDATE": "w", "REFERENCES": "x"}
 FAMILIES: dict[str, Family] = {

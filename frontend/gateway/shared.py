@@ -52,7 +52,7 @@ from frontend.sql.parser.fingerprint import LIFTED_CHARACTERS_MAX, fingerprint
 from frontend.sql.parser.long_values import LongValues, parse_template
 from frontend.sql.parser.statements import Parsed, parse
 from frontend.sql.plan.logical import ApplyTypmod
-from frontend.sql.plan.required_rights import refusal
+from frontend.sql.plan.required_rights import Snapshot, history_refusal, refusal
 from frontend.sql.plan.walk import walk
 from frontend.sql.planner.choices import plan
 from frontend.sql.planner.statistics import Statistics
@@ -146,6 +146,10 @@ class PlanningContext(Context, Protocol):
     def has_snapshot(self) -> bool:
         """Whether the schema that a plan is made for stays: then planning may stand still while others run."""
 
+    @property
+    def reads_past(self) -> bool:
+        """Whether the transaction reads at a moment that the client chose, which takes further privileges."""
+
 
 class OpenBlock(Protocol):
     """The transaction of a session."""
@@ -161,6 +165,10 @@ class OpenBlock(Protocol):
     @property
     def oldest_snapshot(self) -> int:
         """The oldest that it, or a cursor in it, still reads at."""
+
+    @property
+    def exported(self) -> tuple[int, ...]:
+        """The journal positions of the snapshots that it has exported."""
 
 
 class OpenSession(Protocol):
@@ -291,13 +299,20 @@ class Gateway:
         return found
 
     def scope(
-        self, catalog: Catalog, authority_version: int, role: int, search_path: tuple[str, ...], settings: Any
+        self,
+        catalog: Catalog,
+        authority_version: int,
+        role: int,
+        search_path: tuple[str, ...],
+        settings: Any,
+        is_past: bool,
     ) -> int:
         """A number for everything beside the text that a plan depends on.
 
         Args:
             authority_version: of the catalog that decides what the role may do.
             role: OID of the current role.
+            is_past: see `PlanningContext.reads_past`.
         """
         key = (
             self.statistics.version,
@@ -305,6 +320,7 @@ class Gateway:
             catalog.version,
             authority_version,
             role,
+            is_past,
             search_path,
             settings.get("timezone"),
             settings.get("datestyle"),
@@ -436,6 +452,10 @@ class Gateway:
         planned = plan(bound, catalog, self.statistics)
         if refused is not None:
             return PlannedStatement(bound, refuse(planned, refused), refused)
+        snapshot = Snapshot(catalog, context.reads_past, self.view.last_known)
+        error = history_refusal(context.principal, bound.rights, bound.functions, snapshot)
+        if error is not None:
+            return PlannedStatement(bound, refuse(planned, error.message, "42501", error.hint), error.message)
         empty = next((one.relation.name for one in bound.rights if _is_unpopulated(one.relation)), None)
         if empty is not None:
             reason = f'materialized view "{empty}" has not been populated'

@@ -252,7 +252,8 @@ class Stream:
         """The tables as they were behind the last transaction that the client has."""
         moment, cursor = self._moment, self._cursor
         catalog = self._relations.catalogs.of(self.reader.database) or Catalog({}, 0)
-        relations = [relation for relation in self._relations.by_oid.values() if self._selection.shows(relation)]
+        self._selection.move_to(self._relations.catalogs)
+        relations = list(filter(None, map(self._selection.visible, self._relations.by_oid.values())))
         snapshot = TableSnapshot(self._tail, self._snapshot_ts, relations, cursor.table, cursor.key)
         while True:
             try:

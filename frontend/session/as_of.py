@@ -88,22 +88,31 @@ def begin(
 
 
 def begin_at_position(context: SessionContext, position: int) -> Generator[Signal, None, None]:
-    """The same for a position in the journal that is known by its number."""
+    """Import the snapshot at a journal position (SET TRANSACTION SNAPSHOT).
+
+    Any client can make up a snapshot's name, so this reads the past, unless the transaction that exported the snapshot
+    is still open on this node.
+    """
     clause = syntax.AsOf(kind="position", argument=syntax.Constant(kind="integer", value=str(position)))
-    yield from begin(context, clause)
+    if any(position in session.block.exported for session in context.gateway.sessions):
+        enter(context, _snapshot(context, clause, position), is_past=False)
+    else:
+        yield from begin(context, clause)
 
 
-def enter(context: SessionContext, snapshot: int) -> None:
+def enter(context: SessionContext, snapshot: int, *, is_past: bool = True) -> None:
     """The session's transaction reads at a snapshot (commit timestamp, µs), and writes nothing; 25001 where it reads at another one already."""
     if context.block.transaction is not None:
         if context.block.as_of != snapshot:
             raise _has_snapshot()
         return
+    if context.block.has_unstarted_plan():  # its names and privileges were checked for the present
+        raise _has_snapshot()
     if context.block.in_block:
         context.set_setting("transaction_read_only", "on", True)
     context.block.as_of = snapshot
     context.block.is_used = True
-    context.block.enter_past(snapshot)
+    context.block.enter_past(snapshot, is_past=is_past)
 
 
 @contextmanager
@@ -120,7 +129,7 @@ def trying(context: SessionContext, clause: syntax.AsOf) -> Iterator[None]:
     try:
         yield
     finally:
-        context.block.transaction = None
+        context.block.transaction, context.block.is_past = None, False
 
 
 def is_open(context: SessionContext, clause: syntax.AsOf) -> bool:

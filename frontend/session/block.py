@@ -133,16 +133,18 @@ class TransactionBlock:
         has_ended: COMMIT or ROLLBACK has just ended it.
         is_committing: a COMMIT is under way; if it fails the block is over.
         as_of: the snapshot that AS OF has fixed, None where it has not.
+        is_past: the client chose that snapshot freely, so the HISTORY privilege applies.
+        exported: the journal positions that pg_export_snapshot() has returned in this transaction.
         may_begin_again: the last COMMIT was refused for a reason that another try may not meet.
         counts: what sessions have done in this database.
         has_participants: whether one of `participants` has something to do at the end (`join`).
         context: set once, when the session is put together; `participants`, `ended(committed)`, called at every end, and `oldest_cursor`, the oldest
-            snapshot that a cursor reads at, likewise.
+            snapshot that a cursor reads at, likewise, and `has_unstarted_plan` of the portals.
     """
 
     __slots__ = (
         "_deferred_before", "_done", "_draft_before", "_gateway", "_metadata", "_participants_before", "_proposed_at", "_provenance", "_reader", "_settings", "_store", "_told_catalog",
-        "_told_version", "_view", "as_of", "constraints_deferred", "context", "counts", "default_modes", "deferred", "draft", "ended", "has_ended",
+        "_told_version", "_view", "as_of", "constraints_deferred", "context", "counts", "default_modes", "deferred", "draft", "ended", "exported", "has_ended", "has_unstarted_plan", "is_past",
         "has_participants", "implicit_several", "in_do", "is_alone", "is_committing", "is_used", "may_begin_again", "movable", "newest", "oldest_cursor", "participants", "read_only",
         "restorers", "savepoints", "serializable", "snapshot_catalog", "status", "temporary", "transaction",
     )  # fmt: skip
@@ -151,6 +153,7 @@ class TransactionBlock:
     participants: tuple[Participant, ...]
     ended: Callable[[bool], None]
     oldest_cursor: Callable[[], int | None]
+    has_unstarted_plan: Callable[[], bool]
 
     def __init__(self, gateway: Gateway, settings: Settings, database: int) -> None:
         self._gateway = gateway
@@ -192,6 +195,8 @@ class TransactionBlock:
         self.has_ended = False
         self.is_committing = False
         self.as_of: int | None = None
+        self.is_past = False
+        self.exported: tuple[int, ...] = ()
 
     # ── snapshot and schema ────────────────────────────────────────────────────────────────────────────────────────
 
@@ -391,11 +396,16 @@ class TransactionBlock:
         while self.restorers:
             self.restorers.popitem()[1]()
 
-    def enter_past(self, snapshot: int) -> None:
-        """Begin a transaction that reads at `snapshot` (commit timestamp, µs), at or after the view's horizon."""
+    def enter_past(self, snapshot: int, *, is_past: bool = True) -> None:
+        """Begin a transaction that reads at `snapshot` (commit timestamp, µs), at or after the view's horizon.
+
+        Args:
+            is_past: False for the snapshot of an open transaction or of a new slot, which takes no HISTORY privilege.
+        """
         past = self._view.catalogs_at(snapshot).of(self.newest.catalog.database_oid)
         if past is None:
             raise SqlError("3D000", f'database "{self.newest.catalog.database.name}" did not exist at that time')
+        self.is_past = is_past
         self.snapshot_catalog = past if self.temporary is None else self.temporary.put_into(past)
         self.transaction = Transaction(
             self._store,

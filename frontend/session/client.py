@@ -75,6 +75,7 @@ class Client:
         self.block.context = self.context
         self.block.ended = self._transaction_ended
         self.block.oldest_cursor = lambda: self.portals.oldest_snapshot
+        self.block.has_unstarted_plan = self.portals.has_unstarted_plan
         self.inbox = SessionInbox(gateway.notifications, who.database, connection, self.block)
         self.slots = SessionSlots(gateway, connection, self.context, self.tasks)
         self.locks = SessionLocks(gateway, self.slots, self.lock_wait, self.block, self.tasks)

@@ -214,6 +214,11 @@ class SessionContext:
         """Whether the transaction's snapshot is fixed, and with it the schema."""
         return self.block.transaction is not None
 
+    @property
+    def reads_past(self) -> bool:
+        """Whether the transaction reads at a moment that the client chose."""
+        return self.block.is_past
+
     def provenance(self) -> Provenance:
         """Who proposes: what the journal keeps of it."""
         return (
@@ -231,10 +236,19 @@ class SessionContext:
         if block.draft is not None:
             catalog, authority = block.draft.catalog, block.draft.over(authority)
         role = self.role_oid
-        key = (catalog.version, authority.version, self.settings.version, role, self.gateway.statistics.version)
+        key = (
+            catalog.version,
+            authority.version,
+            self.settings.version,
+            role,
+            self.gateway.statistics.version,
+            block.is_past,
+        )
         if key != self._scope_key:
             self._scope_key = None  # whatever is planned may be left between any two instructions
-            self._scope = self.gateway.scope(catalog, authority.version, role, tuple(self.search_path), self.settings)
+            self._scope = self.gateway.scope(
+                catalog, authority.version, role, tuple(self.search_path), self.settings, block.is_past
+            )
             self._scope_key = key
         return self._scope
 

@@ -167,6 +167,13 @@ class SessionInformation:
     def emit_message(self, is_transactional: bool, prefix: str, content: bytes) -> Generator[float, None, int]:
         """A message for those who follow the journal."""
         client = self._client
+        if not client.context.principal.may_grow_journal:
+            raise SqlError(
+                "42501",
+                "permission denied for function pg_logical_emit_message",
+                detail="Messages are kept in the journal, so only roles that may write to this database may emit them.",
+                hint="Grant the role INSERT, UPDATE or DELETE on a table, or the REPLICATION attribute.",
+            )
         if is_transactional:
             if client.block.as_of is not None:
                 raise SqlError("25006", "cannot execute pg_logical_emit_message() in a transaction that reads the past")

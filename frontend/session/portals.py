@@ -282,6 +282,13 @@ class Portals:
             default=None,
         )
 
+    def has_unstarted_plan(self) -> bool:
+        """Check whether Bind has planned a statement that has not begun to run."""
+        return any(
+            portal.planned is not None and portal.state is None and not portal.finished
+            for portal in self.by_name.values()
+        )
+
     def close(self, name: str) -> None:
         """Close one, if it is there."""
         portal = self.by_name.pop(name, None)

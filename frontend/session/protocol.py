@@ -645,7 +645,7 @@ class Session(Client):
             segment is None
             or segment.settings_version != self.settings.version
             or segment.catalog is not (newest if transaction is None else block.snapshot_catalog)
-            or (transaction is not None and segment.authority is not newest)
+            or (transaction is not None and (segment.authority is not newest or block.is_past))
             or self._prepared.get(segment.prepared.name) is not segment.prepared
             or block.draft is not None
             or replies.untold

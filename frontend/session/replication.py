@@ -131,7 +131,7 @@ class ReplicationSession(Session):
             raise SqlError("XX000", f"CREATE_REPLICATION_SLOT ... (SNAPSHOT '{command.snapshot}') must {refusal}")
         point = yield from self.slots.create(command.name, command.plugin, temporary=command.temporary)
         if command.snapshot == "use":
-            as_of.enter(self.context, point.snapshot)
+            as_of.enter(self.context, point.snapshot, is_past=False)
         exported = snapshot_name(point.position) if command.snapshot == "export" else None
         names = ("slot_name", "consistent_point", "snapshot_name", "output_plugin")
         row = (command.name, format_lsn(point.lsn), exported, PLUGIN)

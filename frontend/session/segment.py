@@ -131,7 +131,7 @@ class PreparedSegment:
 def gather(client: Client, segments: BoundedCache[bytes, PreparedSegment], body: bytes) -> PreparedSegment | None:
     """What the hot path needs for such a Bind message, kept for the next; None where it is not for the hot path."""
     head = messages.bind_head(body)
-    if head is None or client.replies.untold or client.block.must_plan_again:
+    if head is None or client.replies.untold or client.block.must_plan_again or client.block.is_past:
         return None
     bind = messages.parse_bind(body)
     prepared = client.statements.by_name.get(bind.statement)

@@ -27,6 +27,9 @@ if TYPE_CHECKING:
     from frontend.session.client import Client
     from frontend.stream.slots import Slots
 
+EXPORTED_MAX = 100
+"""Snapshots that one transaction keeps open for import. Importing an older one counts as reading the past."""
+
 Result = TypeVar("Result")
 Arguments = ParamSpec("Arguments")
 ChangeRow = tuple[int, int, bytes]
@@ -209,4 +212,7 @@ class SlotFunctions:
         block = self._client.block
         if block.savepoints:
             raise SqlError("25001", "cannot export a snapshot from a subtransaction")
-        return snapshot_name(position_after(self._session.tail.log, block.current().snapshot) - 1)
+        position = position_after(self._session.tail.log, block.current().snapshot) - 1
+        if not block.is_past and position not in block.exported:
+            block.exported, block.is_used = (*block.exported[-EXPORTED_MAX:], position), True
+        return snapshot_name(position)

@@ -83,6 +83,7 @@ class Part(msgspec.Struct):
         changes: in an order in which they can be applied one by one.
         definitions, messages: on the first part.
         catalogs: as the event left them.
+        catalogs_before: as it found them; None if it did not change them.
         database: OID of the one whose consumers get it; of the transaction itself where it is for all (see `of`).
         is_silent: it only says how far a consumer is, or who has an advisory lock.
         encoded: for doors: what consumers that want the same thing send, made once.
@@ -106,6 +107,7 @@ class Part(msgspec.Struct):
     definitions: list[Definition] = []
     messages: list[Message] = []
     is_silent: bool = False
+    catalogs_before: Catalogs | None = None
     encoded: dict[Any, Any] = {}
     parts: dict[int, Part] = {}
 

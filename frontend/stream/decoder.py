@@ -122,7 +122,7 @@ class Decoder:
         part = Part(event.position, event.commit_ts, event.txid, node, user, application, "", lsn, end_lsn, catalogs)
         if event.catalog_changes:
             survey = _Survey(self._relations, self._next_relations(event, is_whole=True))
-            part.catalogs = survey.after.catalogs
+            part.catalogs, part.catalogs_before = survey.after.catalogs, catalogs
             survey.look(event.writes)
             self._begin(part, survey)
             part.changes = self._all_changes(survey, event, lsn)
@@ -170,6 +170,8 @@ class Decoder:
         part = Part(
             event.position, event.commit_ts, event.txid, node, user, application, "", *lsns, catalogs, more=True
         )
+        if event.catalog_changes:
+            part.catalogs_before = self._relations.catalogs
         self._begin(part, survey)
 
         def writes() -> Iterator[list[Write]]:

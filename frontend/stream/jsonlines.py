@@ -91,9 +91,10 @@ class LineEncoder:
         """
         selection, behind = self._selection, self._behind
         selection.renew()
+        selection.move_to(part.catalogs, part.catalogs_before)
         changes = selection.changes(part)
-        messages: Sequence[Message] = part.messages if selection.messages else ()
-        definitions = [item for item in part.definitions if selection.shows(item.relation)] if part.definitions else ()
+        messages: Sequence[Message] = selection.messages(part) if part.messages else ()
+        definitions = selection.definitions(part) if part.definitions else ()
         if behind.lsn > part.lsn:
             if behind.lsn >= part.commit_lsn:
                 return ()
@@ -103,7 +104,7 @@ class LineEncoder:
             return self._changes.encode(part, changes, messages, (), first, is_begun=True)
         if not (changes or messages or definitions or part.more or part.number):
             return ()
-        if part.more or part.number:
+        if part.more or part.number or selection.has_hidden_columns:
             return self._changes.encode(part, changes, messages, definitions)
         everything = len(changes) == len(part.changes) and len(definitions) == len(part.definitions)
         chosen = None if everything else (*[change.lsn for change in changes], *[each[0].oid for each in definitions])
@@ -278,13 +279,13 @@ class _Envelopes:
             self._message(part, message, source, now, number)
             for number, message in enumerate(messages, first_message + 1)
         ]
-        wanted = {change.lsn for change in changes} if len(changes) < len(part.changes) else None
+        wanted = {change.lsn: change for change in changes}
         counts = self._counts
         for change in part.changes:
             oid = change.relation.oid
             counts[oid] = count = counts.get(oid, 0) + 1
-            if wanted is None or change.lsn in wanted:
-                lines.append(self._debezium(part, change, source, now, count))
+            if change.lsn in wanted:
+                lines.append(self._debezium(part, wanted[change.lsn], source, now, count))
         return lines
 
     def rows(

@@ -84,7 +84,8 @@ class PgOutput:
         messages: with those of pg_logical_emit_message.
         newest: the catalog as it is now. A publication that is younger than a transaction publishes nothing of it; one that there is not now either is
             an error.
-        permit: called with tables, and the attribute numbers of the columns that are sent, before anything of them is; raises SqlError.
+        permit: called with a table, the attribute numbers of the columns to be sent, and the transaction, before
+            anything of them is sent; raises SqlError.
     """
 
     def __init__(
@@ -92,7 +93,7 @@ class PgOutput:
         names: Sequence[str],
         *,
         newest: Callable[[], Catalog],
-        permit: Callable[[StreamedRelation, tuple[int, ...]], None],
+        permit: Callable[[StreamedRelation, tuple[int, ...], Part], None],
         binary: bool = False,
         messages: bool = False,
     ) -> None:
@@ -117,7 +118,7 @@ class PgOutput:
         if encoded is None:
             encoded = part.encoded[key] = self._encode(part)
         for relation, columns in encoded.relations.items():
-            self._permit(relation, columns)
+            self._permit(relation, columns, part)
         if not (part.more or part.number):
             return encoded.whole and self._with_relations(part, encoded)
         begins = not self._open and bool(encoded.whole)

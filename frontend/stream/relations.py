@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import copy
+from collections.abc import Collection
 from typing import Any, NamedTuple
 
 from storage import keys
@@ -76,6 +78,14 @@ class StreamedRelation:
         self.decode = table_decoder(table.columns)
         self.types = _types_of(table, catalog)
         self.encoders: dict[Any, Any] = {}
+
+    def without(self, numbers: Collection[int]) -> StreamedRelation:
+        """Return a variant whose JSON encoding leaves out some columns, given by attribute number."""
+        variant = copy.copy(self)
+        variant.columns = tuple([column for column in self.columns if column.number not in numbers])
+        variant.identity = tuple([number for number in self.identity if number not in numbers])
+        variant.encoders = {}
+        return variant
 
     def key_only(self, key: bytes) -> KeyOnly | None:
         """What a key under `key_prefix` tells of a row; None: nothing."""

@@ -1,8 +1,8 @@
 """What one consumer gets: the tables and operations that it wants, as far as its role may read them now.
 
 A role may follow what it may SELECT whole: with the right on the table or on each of its columns, with USAGE on the schema, and where no row
-security applies to it. Rights are those of the newest catalog, also for what happened long ago. A table that was dropped since is judged as it
-was when it was dropped.
+security applies to it. `frontend.stream.permission` has the rule for changes in the past. A consumer chooses its own
+cursor, so without HISTORY it does not get columns that have been dropped since.
 """
 
 from __future__ import annotations
@@ -12,12 +12,14 @@ from collections.abc import Collection
 from frontend.access_lists import access_of
 from frontend.errors import SqlError
 from frontend.memberships import LoggedIn
-from frontend.rights import Principal, denied, is_secured
+from frontend.rights import Principal, denied, earlier_principal, history_denied, is_secured
 from frontend.sql.parser.cursor import Cursor
 from frontend.sql.parser.dialect import tokenize
-from frontend.stream.changes import Change, Operation, Part, TableName
+from frontend.stream.changes import Change, Definition, Message, Operation, Part, TableName
+from frontend.stream.permission import could_follow, has_history
 from frontend.stream.relations import StreamedRelation
 from storage.catalog import READ_ALL_DATA_ROLE_OID, Catalog, Role, Schema, Table
+from storage.catalogs import Catalogs
 from storage.view import View
 
 OPERATIONS = frozenset({int(operation) for operation in Operation})
@@ -40,6 +42,11 @@ def parse_tables(text: str) -> frozenset[TableName]:
     return frozenset([("public", name[0]) if len(name) == 1 else (name[0], name[1]) for name in names])
 
 
+def _reads_messages(principal: Principal) -> bool:
+    role = principal.catalog.objects.get(principal.role)
+    return principal.has_rights_of(READ_ALL_DATA_ROLE_OID) or (isinstance(role, Role) and role.replication)
+
+
 class Selection:
     """Of one consumer.
 
@@ -48,6 +55,9 @@ class Selection:
         tables: by the names that they have when they are changed; None: all that the role may read.
         operations: of `Operation`.
         messages: with those of pg_logical_emit_message, if the role may read them.
+
+    Attributes:
+        has_hidden_columns: the consumer has got rows without some columns, so their encoding is its own.
     """
 
     def __init__(
@@ -67,8 +77,10 @@ class Selection:
         self._wants_messages = messages
         self._catalog: Catalog | None = None
         self._shown: dict[StreamedRelation, bool] = {}
+        self._moments: tuple[Catalogs | None, ...] = ()
+        self._visible: dict[StreamedRelation, StreamedRelation | None] = {}  # at those moments
         self._principal = Principal(self._newest.catalog, who.role)
-        self.messages = False
+        self._messages = self.has_hidden_columns = False
         self.renew()
 
     def renew(self) -> None:
@@ -88,27 +100,71 @@ class Selection:
         role = catalog.objects.get(self._role)
         if not isinstance(role, Role) or not role.login:
             raise SqlError("28000", "the role of this login was dropped, or is not permitted to log in any more")
-        self.messages = self._wants_messages and (
-            principal.has_rights_of(READ_ALL_DATA_ROLE_OID) or principal.is_superuser or role.replication
-        )
+        self._messages = self._wants_messages and _reads_messages(principal)
         given = [relation for relation, is_shown in self._shown.items() if is_shown]
-        self._shown = {}
+        self._shown, self._visible = {}, {}
         for relation in given:
             self.require(relation)
 
+    def move_to(self, catalogs: Catalogs, before: Catalogs | None = None) -> None:
+        """Judge what follows by the privileges of a moment, and by those of just before it. Hot path."""
+        if (catalogs, before) != self._moments:
+            self._moments, self._visible = (catalogs, before), {}
+
     def changes(self, part: Part) -> list[Change]:
-        """Those of a part that the consumer gets. HOT.
+        """Return the changes of a part that the consumer gets, after `move_to`. Hot path.
 
         Raises:
-            SqlError: 42501, it wants a table that it may not read.
+            SqlError: 42501, it has named a table that it may not read.
         """
-        operations, shown = self._operations, self._shown
+        operations, known = self._operations, self._visible
         return [
-            change
+            change if relation is change.relation else change._replace(relation=relation)
             for change in part.changes
             if change.operation in operations
-            and (shown[change.relation] if change.relation in shown else self.shows(change.relation))
+            and (relation := known[change.relation] if change.relation in known else self.visible(change.relation))
         ]
+
+    def definitions(self, part: Part) -> list[Definition]:
+        """Return the table definitions of a part that the consumer gets. Those that it may not see are left out."""
+        found = []
+        for relation, is_dropped in part.definitions:
+            moment = part.catalogs_before if is_dropped else part.catalogs
+            if self.shows(relation) and (visible := self._at(relation, (moment,))):
+                found.append(Definition(visible, is_dropped))
+        return found
+
+    def messages(self, part: Part) -> list[Message]:
+        """Return the messages of a part that the consumer gets."""
+        if not self._messages:
+            return []
+        if self._principal.reads_all_history:
+            return part.messages
+        earlier = earlier_principal(self._principal, part.catalog)
+        return part.messages if earlier is not None and _reads_messages(earlier) else []
+
+    def visible(self, relation: StreamedRelation) -> StreamedRelation | None:
+        """Return the table as the consumer gets it at the moment of `move_to`, or None. Raises as `changes`."""
+        if relation not in self._visible:
+            is_shown = self.shows(relation)
+            found = self._at(relation, self._moments) if is_shown else None
+            if is_shown and found is None and self._tables is not None:
+                raise history_denied("table", relation.name)
+            self._visible[relation] = found
+        return self._visible[relation]
+
+    def _at(self, relation: StreamedRelation, moments: tuple[Catalogs | None, ...]) -> StreamedRelation | None:
+        if has_history(self._view, self._principal, relation):
+            return relation
+        numbers = [column.number for column in relation.columns]
+        if not could_follow(self._principal, relation, numbers, moments):
+            return None
+        now = self._view.last_known(relation.oid)
+        dropped = {column.number for column in now.columns if column.dropped} if isinstance(now, Table) else set()
+        if dropped.isdisjoint(numbers):
+            return relation
+        self.has_hidden_columns = True
+        return relation.without(dropped)
 
     def shows(self, relation: StreamedRelation) -> bool:
         """Whether the consumer gets what happens to a table. Raises as `changes`."""

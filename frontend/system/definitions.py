@@ -9,6 +9,7 @@ import re
 from collections.abc import Sequence as Items
 from typing import TYPE_CHECKING
 
+from frontend.access_lists import HISTORY
 from frontend.builtin import facts
 from frontend.builtin.extensions import EXTENSIONS
 from frontend.builtin.installed import extension_function
@@ -355,12 +356,13 @@ def view_definition(context: Context, view: AnyView, *, readable: bool = False) 
 
 
 def acl_texts(catalog: Catalog, acl: Items[tuple[int, int, str]] | None) -> list[str] | None:
-    """An access list as aclitem texts."""
+    """Format an ACL as aclitem texts, without HISTORY."""
     if acl is None:
         return None
     return [
         f"{'' if grantee == 0 else _role_name(catalog, grantee)}={letters}/{_role_name(catalog, grantor)}"
-        for grantee, grantor, letters in acl
+        for grantee, grantor, stored in acl
+        if (letters := stored.partition(HISTORY)[0])  # it is the last code of an entry
     ]
 
 

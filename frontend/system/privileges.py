@@ -15,6 +15,7 @@ PRIVILEGES_BY_LETTER = {
     "C": "CREATE",
     "c": "CONNECT",
     "T": "TEMPORARY",
+    "H": "HISTORY",
     "s": "SET",
     "A": "ALTER SYSTEM",
 }

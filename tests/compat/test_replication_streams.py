@@ -208,6 +208,9 @@ def test_rights_are_those_of_the_session(boreal: Server, setup: Connection) -> N
     assert ending(connection) == ["42501"]
     setup.execute("GRANT SELECT ON stream TO stream_reader")
     assert connection.exec_(START.encode()).status == pq.ExecStatus.COPY_BOTH
+    assert ending(connection) == ["42501"]  # the row is older than the grant
+    setup.execute("GRANT HISTORY ON stream TO stream_reader")
+    assert connection.exec_(START.encode()).status == pq.ExecStatus.COPY_BOTH
     while b"secret" not in connection.get_copy_data(0)[1].tobytes():
         pass
     setup.execute("REVOKE SELECT ON stream FROM stream_reader")
@@ -219,7 +222,7 @@ def test_rights_are_those_of_the_session(boreal: Server, setup: Connection) -> N
         assert ending(connection) == ["42501"]
     finally:
         setup.execute("GRANT USAGE ON SCHEMA public TO public")
-    setup.execute("REVOKE SELECT ON stream FROM stream_reader")
+    setup.execute("REVOKE ALL ON stream FROM stream_reader")
     connection.finish()
     setup.execute("DROP ROLE stream_reader")
     refused = pq.PGconn.connect(f"{boreal.dsn} replication=database user=stream_reader".encode())

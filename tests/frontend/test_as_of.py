@@ -654,7 +654,12 @@ class Past(FakeContext):
     def __init__(self, commit_ts: int | None = None, closed_us: list[int | None] | None = None) -> None:
         self.entered: list[int] = []
         self.block = SimpleNamespace(
-            transaction=None, in_block=False, as_of=None, is_used=False, enter_past=self.entered.append
+            transaction=None,
+            in_block=False,
+            as_of=None,
+            is_used=False,
+            has_unstarted_plan=lambda: False,
+            enter_past=lambda snapshot, is_past: self.entered.append(snapshot),
         )
         super().__init__()
         answers = iter(closed_us or [])

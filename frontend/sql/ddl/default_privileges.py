@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from frontend import access_lists
-from frontend.access_lists import ALL_LETTERS, Access, Acl, AclKind, default_acl
+from frontend.access_lists import GRANTABLE_LETTERS, Access, Acl, AclKind, default_acl
 from frontend.errors import SqlError
 from frontend.rights import Principal
 from frontend.sql.ddl import names, privileges
@@ -63,10 +63,12 @@ def alter_default_privileges(environment: DdlEnvironment, node: syntax_commands.
         raise SqlError("0LP01", "default privileges cannot be set for columns")
     grantees = privileges.grantees_of(environment, action)
     letters = privileges.letters_named(action)
-    privileges.require_possible(letters or (), ALL_LETTERS[acl_kind], "relation" if acl_kind == "table" else acl_kind)
+    privileges.require_possible(
+        letters or (), GRANTABLE_LETTERS[acl_kind], "relation" if acl_kind == "table" else acl_kind
+    )
     if kind == "n" and node.schemas:
         raise SqlError("0LP01", "cannot use IN SCHEMA clause when using GRANT/REVOKE ON SCHEMAS")
-    chosen = frozenset(ALL_LETTERS[acl_kind]) if letters is None else letters
+    chosen = privileges.all_letters(acl_kind, is_grant=action.grant) if letters is None else letters
     context = environment.context
     roles = [names.resolve_role(environment, role).oid for role in node.roles] or [context.role_oid]
     for role in roles:

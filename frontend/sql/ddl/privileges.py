@@ -14,7 +14,18 @@ from typing import TYPE_CHECKING, NamedTuple
 import msgspec
 
 from frontend import access_lists, memberships
-from frontend.access_lists import ALL_LETTERS, PUBLIC, Access, Acl, AclKind, access_of, letters_of, options, text_of
+from frontend.access_lists import (
+    ALL_LETTERS,
+    GRANTABLE_LETTERS,
+    PUBLIC,
+    Access,
+    Acl,
+    AclKind,
+    access_of,
+    letters_of,
+    options,
+    text_of,
+)
 from frontend.builtin.catalogue import procs_by_name
 from frontend.errors import SqlError, unsupported
 from frontend.rights import BuiltinKind, Principal, builtin_access, denied, object_kind
@@ -43,6 +54,7 @@ LETTERS = {
     "temporary": "T",
     "temp": "T",
     "connect": "c",
+    "history": "H",
 }
 _NAMES = {letter: name.upper() for name, letter in reversed(LETTERS.items())}
 _KIND_WORDS: dict[AclKind, str] = {"table": "relation"}
@@ -147,8 +159,8 @@ def apply(environment: DdlEnvironment, target: Target, change: Change) -> None:
     """Change one access list, as far as the current role may. 42501 where it holds nothing there."""
     context = environment.context
     principal, access = context.principal, target.access
-    every = ALL_LETTERS[access.kind]
-    wanted = frozenset(every) if change.letters is None else change.letters
+    every = GRANTABLE_LETTERS[access.kind]
+    wanted = all_letters(access.kind, is_grant=change.grant) if change.letters is None else change.letters
     visible = access if target.context is None else access._replace(acl=target.context.acl + access.acl)
     grantor, held = _best_grantor(principal, visible, wanted)
     if not held and not (Principal(principal.catalog, grantor).held(visible) | target.more) & _with_options(every):
@@ -174,6 +186,11 @@ def apply(environment: DdlEnvironment, target: Target, change: Change) -> None:
         target.store(acl)
 
 
+def all_letters(kind: AclKind, *, is_grant: bool) -> frozenset[str]:
+    """Return what ALL PRIVILEGES stands for: GRANT ALL leaves HISTORY out, and REVOKE ALL includes it."""
+    return frozenset((ALL_LETTERS if is_grant else GRANTABLE_LETTERS)[kind])
+
+
 def _with_options(letters: str) -> frozenset[str]:
     return options(letters).union(letters)
 
@@ -184,7 +201,7 @@ def _held_by(principal: Principal) -> access_lists.Held:
 
 def _best_grantor(principal: Principal, access: Access, letters: Collection[str]) -> tuple[int, frozenset[str]]:
     """(in whose name to grant, the grant options that this role has)."""
-    every = options(ALL_LETTERS[access.kind])
+    every = options(GRANTABLE_LETTERS[access.kind])
     if principal.is_superuser or access.owner in principal.roles_with_rights:
         return access.owner, every
     wanted = options(letters)
@@ -218,7 +235,7 @@ def _on_relations(environment: DdlEnvironment, node: syntax_commands.Grant, chan
                 environment.context.notice("0LP01", message, severity="WARNING")
                 on_this = letters & frozenset(ALL_LETTERS["sequence"])
         else:
-            require_possible(letters or (), ALL_LETTERS["table"], "table")
+            require_possible(letters or (), GRANTABLE_LETTERS["table"], "table")
         if on_this is None or on_this:
             apply(environment, _relation(environment, relation), change._replace(letters=on_this))
         if isinstance(relation, Table | View):

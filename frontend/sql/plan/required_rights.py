@@ -12,12 +12,22 @@ that decides it. A view with security_invoker reads as the session's current rol
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, NamedTuple
 
+from frontend.access_lists import HISTORY
 from frontend.builtin.catalogue import proc_by_oid
-from frontend.rights import Principal, denied, object_kind, restricted_functions
-from storage.catalog import READ_ALL_DATA_ROLE_OID, Sequence, Table, View
+from frontend.errors import SqlError
+from frontend.rights import (
+    Principal,
+    denied,
+    earlier_principal,
+    history_denied,
+    is_secured,
+    object_kind,
+    restricted_functions,
+)
+from storage.catalog import READ_ALL_DATA_ROLE_OID, Catalog, CatalogObject, Sequence, Table, View
 
 if TYPE_CHECKING:
     from frontend.sql.plan.virtual_relations import VirtualRelation
@@ -120,3 +130,98 @@ def refusal(asking: Principal, required: Iterable[RequiredRights], functions: fr
             if "X" not in asking.builtin_rights("function", oid):
                 return denied("function", proc_by_oid(oid).name).message
     return None
+
+
+# ── reading an earlier snapshot ─────────────────────────────────────────────────────────────────────────────────────
+
+
+class Snapshot(NamedTuple):
+    """What a statement reads.
+
+    Attributes:
+        catalog: the one that it was bound against.
+        is_past: the client chose the moment (AS OF). Otherwise it was the present when the transaction began.
+        last_known: finds an object by OID, as it is now or as it was when it was dropped.
+    """
+
+    catalog: Catalog
+    is_past: bool
+    last_known: Callable[[int], CatalogObject | None]
+
+
+def history_refusal(
+    asking: Principal, required: Iterable[RequiredRights], functions: frozenset[int], snapshot: Snapshot
+) -> SqlError | None:
+    """Return why a role may not run a statement at its snapshot (42501), or None. `refusal` has been checked before."""
+    if asking.is_superuser or (not snapshot.is_past and snapshot.catalog.version == asking.catalog.version):
+        return None
+    may_read = _may_read_past if snapshot.is_past else _may_read_superseded
+    for one in sorted(required, key=lambda one: one.depth):
+        principal = asking if one.acting_role is None else Principal(asking.catalog, one.acting_role)
+        if not principal.is_superuser and not may_read(principal, one, snapshot):
+            return history_denied(object_kind(one.relation), one.relation.name)
+    if snapshot.is_past and not asking.reads_all_history and earlier_principal(asking, snapshot.catalog) is None:
+        names = [proc_by_oid(oid).name for oid in functions]
+        if any(name.startswith("pg_get_") or name.endswith("_description") for name in names):
+            return history_denied("schema", "pg_catalog")
+    return None
+
+
+def _may_read_past(principal: Principal, one: RequiredRights, snapshot: Snapshot) -> bool:
+    then = one.relation
+    if not isinstance(then, Table | View):
+        return principal.reads_all_history or _was_granted(principal, one, snapshot)
+    now = principal.catalog.objects.get(then.oid)
+    if not isinstance(now, Table | View):
+        return _may_read_dropped(principal, then, snapshot)
+    if one.acting_role is None and now.schema != then.schema and "U" not in principal.schema_rights(now.schema):
+        return False
+    has_history = HISTORY in principal.relation_rights(now)
+    if isinstance(then, View) or isinstance(now, View):
+        # A view reads its tables as the owner of that time, and what it hides may depend on data that has changed.
+        return has_history and (then.owner == now.owner or principal.has_rights_of(then.owner))
+    if has_history:
+        return not is_secured(now, principal) or _has_history_of_policies(principal, now)
+    # Privileges cannot tell whether a policy would still show a row, so row security always takes HISTORY.
+    return not (
+        is_secured(now, principal)
+        or is_secured(then, Principal(snapshot.catalog, principal.role))
+        or _reads_dropped_column(one, now)
+    ) and _was_granted(principal, one, snapshot)
+
+
+def _may_read_dropped(principal: Principal, then: Table | View, snapshot: Snapshot) -> bool:
+    if principal.reads_all_history and principal.has_rights_of(READ_ALL_DATA_ROLE_OID):
+        return True
+    return principal.owns(then) and principal.owns(snapshot.last_known(then.oid) or then)
+
+
+def _has_history_of_policies(principal: Principal, table: Table) -> bool:
+    """Subqueries in policies read the past too, where a membership that has since been deleted still exists."""
+    read = [principal.catalog.objects.get(oid) for policy in table.policies for oid in policy.depends_on]
+    return all(HISTORY in principal.relation_rights(item) for item in read if isinstance(item, Table | View))
+
+
+def _may_read_superseded(principal: Principal, one: RequiredRights, snapshot: Snapshot) -> bool:
+    """A privilege granted after the snapshot must not open a definition that was replaced before the grant."""
+    then, now = one.relation, principal.catalog.objects.get(one.relation.oid)
+    if isinstance(then, View) and isinstance(now, View):
+        is_superseded = then.query != now.query
+    elif isinstance(then, Table) and isinstance(now, Table):
+        is_superseded = then.storage != now.storage or _reads_dropped_column(one, now)
+    else:
+        return True
+    return not is_superseded or HISTORY in principal.relation_rights(now) or _was_granted(principal, one, snapshot)
+
+
+def _reads_dropped_column(one: RequiredRights, now: Table) -> bool:
+    return any(column.dropped and column.number in one.selected for column in now.columns)
+
+
+def _was_granted(principal: Principal, one: RequiredRights, snapshot: Snapshot) -> bool:
+    earlier, relation = earlier_principal(principal, snapshot.catalog), one.relation
+    if earlier is None:
+        return False
+    if one.acting_role is None and isinstance(relation, Table) and "U" not in earlier.schema_rights(relation.schema):
+        return False
+    return earlier.is_superuser or one.granted_to(earlier)

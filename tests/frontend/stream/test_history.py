@@ -181,17 +181,17 @@ def test_rights(node: Server, connection: Connection) -> None:
         connection,
         """
         create role auditor login
-        create role everybody login in role pg_read_all_data
+        create role everybody login in role pg_read_all_data, pg_read_all_history
         create table secured (id int primary key)
         alter table secured enable row level security
-        grant select on secured to auditor
+        grant select, history on secured to auditor
         insert into secured values (1)
         """,
     )
     connection.execute("set role auditor")
     assert rows(connection, "select count(*) from sys.journal") == [(0,)]
     connection.execute("reset role")
-    connection.execute("grant select (id, holder) on customers to auditor")
+    connection.execute("grant select (id, holder), history on customers to auditor")
     connection.execute("set role auditor")
     assert rows(connection, 'select distinct "table" from sys.journal order by 1') == [("accounts",), ("customers",)]
     assert rows(

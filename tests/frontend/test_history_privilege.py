@@ -1,0 +1,342 @@
+"""The HISTORY privilege.
+
+Goal: without it, no way of reading the past shows a role what it could not read then or may not read now; with it, the
+current privileges decide. Method: hide a secret, change the privileges, and try every way to read the earlier state.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+import struct
+import subprocess
+from collections.abc import Iterator
+from itertools import count
+from typing import Any
+
+import psycopg
+import pytest
+from psycopg.errors import InsufficientPrivilege
+
+from frontend.stream.slots import snapshot_name
+from tests.frontend.http.following import changes_until, follow, run
+from tests.oracle import client
+from tests.server import Server
+
+Connection = psycopg.Connection[Any]
+SECRET = "123-45-6789"
+TABLE = f"CREATE TABLE t (id int PRIMARY KEY, ssn text); INSERT INTO t VALUES (1, '{SECRET}')"
+_numbers = count()
+
+
+@pytest.fixture(scope="module")
+def server() -> Iterator[Server]:
+    with Server() as running:
+        yield running
+
+
+@pytest.fixture
+def admin(server: Server) -> Iterator[Connection]:
+    """A superuser's connection to a new database, with the new roles eve and staff."""
+    name = f"d{next(_numbers)}"
+    with server.connect() as first:
+        first.execute(f"CREATE DATABASE {name}")
+        first.execute("CREATE ROLE eve LOGIN REPLICATION; CREATE ROLE staff")
+        with server.connect(dbname=name) as connection:
+            yield connection
+        first.execute(f"ALTER ROLE eve RENAME TO eve_{name}; ALTER ROLE staff RENAME TO staff_{name}")
+
+
+@pytest.fixture
+def eve(server: Server, admin: Connection) -> Iterator[Connection]:
+    with server.connect(dbname=admin.info.dbname, user="eve") as connection:
+        yield connection
+
+
+def value(connection: Connection, sql: str) -> Any:
+    return connection.execute(sql).fetchall()[0][0]
+
+
+def position(connection: Connection) -> int:
+    """Return a position at which everything committed so far is visible."""
+    _, low, _ = value(connection, "SELECT pg_export_snapshot()").split("-")
+    return int(low, 16)
+
+
+def past_reads(query: str, place: int) -> list[str]:
+    clause = f"AS OF POSITION {place}"
+    return [
+        f"{query} {clause}",
+        f"BEGIN {clause}; {query}",
+        f"BEGIN; SET TRANSACTION {clause}; {query}",
+        f"BEGIN ISOLATION LEVEL REPEATABLE READ; SET TRANSACTION SNAPSHOT '{snapshot_name(place)}'; {query}",
+        f"BEGIN; DECLARE c CURSOR FOR {query} {clause}; FETCH ALL c",
+        f"DEALLOCATE ALL; PREPARE p AS {query} {clause}; EXECUTE p",
+        f"EXPLAIN ANALYZE {query} {clause}",
+    ]
+
+
+def assert_refused(connection: Connection, query: str, place: int) -> None:
+    for sql in past_reads(query, place):
+        with pytest.raises(InsufficientPrivilege):
+            connection.execute(sql)
+        connection.execute("ROLLBACK")
+    with (
+        pytest.raises(InsufficientPrivilege),
+        connection.cursor().copy(f"COPY ({query} AS OF POSITION {place}) TO STDOUT") as copy,
+    ):
+        list(copy)
+
+
+GRANT = "GRANT SELECT ON t TO eve"
+BLANK = "UPDATE t SET ssn = NULL"
+MASK = "CREATE OR REPLACE VIEW v AS SELECT id, 'hidden'::text AS ssn FROM t"
+MEMBER = "CREATE TABLE member (who name); INSERT INTO member VALUES ('eve'); GRANT SELECT ON member TO eve"
+POLICY = "ALTER TABLE t ENABLE ROW LEVEL SECURITY; CREATE POLICY p ON t USING"
+BY_MEMBER = f"{MEMBER}; {GRANT}; {POLICY} (current_user IN (SELECT who FROM member))"
+VIEW = "CREATE VIEW v AS SELECT * FROM t"
+
+# name: (before the moment, after it, the query)
+ATTACKS = {
+    "masked view": (VIEW, f"{MASK}; GRANT SELECT ON v TO eve", "SELECT * FROM v"),
+    "masked view, granted before": (f"{VIEW}; GRANT SELECT ON v TO eve", MASK, "SELECT * FROM v"),
+    "view given away": (VIEW, f"{MASK}; ALTER VIEW v OWNER TO eve", "SELECT * FROM v"),
+    "own view": (f"{VIEW}; ALTER VIEW v OWNER TO eve", f"{BLANK}; {GRANT}", "SELECT * FROM v"),
+    "policy with a subquery": (BY_MEMBER, "DELETE FROM member", "SELECT * FROM t"),
+    "history of one of its tables": (BY_MEMBER, "DELETE FROM member; GRANT HISTORY ON t TO eve", "SELECT * FROM t"),
+    "policy hides the row now": (f"{GRANT}; {POLICY} (id = 1)", "UPDATE t SET id = 2", "SELECT * FROM t"),
+    "policy hid it then": (
+        f"{GRANT}; {POLICY} (false)",
+        f"{BLANK}; ALTER TABLE t DISABLE ROW LEVEL SECURITY",
+        "SELECT * FROM t",
+    ),
+    "blanked": ("", f"{BLANK}; {GRANT}", "SELECT * FROM t"),
+    "grant all": ("", f"{BLANK}; GRANT ALL ON t TO eve", "SELECT * FROM t"),
+    "revoke all": ("GRANT HISTORY ON t TO eve", f"{BLANK}; REVOKE ALL ON t FROM eve; {GRANT}", "SELECT * FROM t"),
+    "history without select": ("", "GRANT HISTORY ON t TO eve; GRANT pg_read_all_history TO eve", "SELECT * FROM t"),
+    "read all data": ("", f"{BLANK}; GRANT pg_read_all_data TO eve", "SELECT * FROM t"),
+    "dropped column": (GRANT, "ALTER TABLE t DROP COLUMN ssn", "SELECT ssn FROM t"),
+    "dropped column in a row": (GRANT, "ALTER TABLE t DROP COLUMN ssn", "SELECT to_json(t) FROM t"),
+    "column privilege": ("GRANT SELECT (id) ON t TO eve", f"{BLANK}; GRANT SELECT (ssn) ON t TO eve", "TABLE t"),
+    "membership": ("GRANT SELECT ON t TO staff", f"{BLANK}; GRANT staff TO eve", "SELECT * FROM t"),
+    "schema opened": (
+        f"{GRANT}; REVOKE USAGE ON SCHEMA public FROM PUBLIC",
+        f"{BLANK}; GRANT USAGE ON SCHEMA public TO eve",
+        "SELECT * FROM t",
+    ),
+    "moved to a closed schema": (GRANT, "CREATE SCHEMA s; ALTER TABLE t SET SCHEMA s", "SELECT * FROM t"),
+    "recreated": ("", f"ALTER TABLE t RENAME TO old; CREATE TABLE t (id int); {GRANT}", "SELECT * FROM t"),
+    "former owner": (
+        "ALTER TABLE t OWNER TO eve",
+        "ALTER TABLE t OWNER TO staff; COMMIT; DROP TABLE t",
+        "SELECT * FROM t",
+    ),
+    "dropped table": ("GRANT pg_read_all_data TO eve", "DROP TABLE t", "SELECT * FROM t"),
+    "passwords": ("", "GRANT SELECT ON pg_authid TO eve", "SELECT rolpassword FROM pg_authid"),
+}
+
+
+@pytest.mark.parametrize("name", ATTACKS)
+def test_the_past_is_refused(admin: Connection, eve: Connection, name: str) -> None:
+    before, after, query = ATTACKS[name]
+    admin.execute(f"{TABLE}; {before}")
+    place = position(admin)
+    admin.execute(after)
+    assert admin.execute(f"{query} AS OF POSITION {place}").fetchall()
+    assert_refused(eve, query, place)
+    assert SECRET not in str(eve.execute("SELECT * FROM sys.journal").fetchall()) or "HISTORY ON t" in after
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        (GRANT, ""),
+        ("GRANT SELECT (ssn) ON t TO staff; GRANT staff TO eve", ""),
+        ("", "GRANT SELECT, HISTORY ON t TO eve"),
+        ("", f"{GRANT}; GRANT pg_read_all_history TO eve"),
+        ("", "ALTER TABLE t OWNER TO eve"),
+        (f"{GRANT}; {POLICY} (id = 1)", "GRANT HISTORY ON t TO PUBLIC"),
+    ],
+)
+def test_the_past_is_readable(admin: Connection, eve: Connection, before: str, after: str) -> None:
+    admin.execute(f"{TABLE}; {before}")
+    place = position(admin)
+    admin.execute(f"{BLANK}; {after}")
+    assert value(eve, f"SELECT ssn FROM t AS OF POSITION {place}") == SECRET
+    assert (SECRET in str(eve.execute("SELECT * FROM sys.journal").fetchall())) == (
+        bool(after) and "POLICY" not in before
+    )
+
+
+def test_a_new_role_does_not_see_earlier_definitions(admin: Connection) -> None:
+    admin.execute(f"CREATE VIEW v AS SELECT '{SECRET}' AS s")
+    place = position(admin)
+    admin.execute("CREATE OR REPLACE VIEW v AS SELECT '' AS s; CREATE ROLE newcomer; SET ROLE newcomer")
+    assert_refused(admin, "SELECT definition FROM pg_views", place)
+    assert_refused(admin, "SELECT pg_get_viewdef('v')", place)
+
+
+def test_plans_of_the_present_are_not_used_in_the_past(admin: Connection, eve: Connection) -> None:
+    """No DDL lies between the two moments, so the catalog's version is the same."""
+    admin.execute(f"{TABLE}; {BY_MEMBER}; CREATE VIEW v AS SELECT * FROM t; GRANT SELECT ON v TO eve")
+    place = position(admin)
+    admin.execute("DELETE FROM member; DELETE FROM t")
+    eve.execute("SET default_transaction_read_only = on")
+    for table in ("t", "v"):
+        for prepare in (False, True):
+            for _ in range(2):
+                for _ in range(3):
+                    assert eve.execute(f"SELECT * FROM {table} WHERE id = 1", prepare=prepare).fetchall() == []
+                eve.execute(f"BEGIN AS OF POSITION {place}")
+                with pytest.raises(InsufficientPrivilege):
+                    eve.execute(f"SELECT * FROM {table} WHERE id = 1", prepare=prepare)
+                eve.pgconn.exec_(b"ROLLBACK")  # psycopg would forget its prepared statements
+
+
+def test_a_portal_of_the_present_is_not_run_in_the_past(server: Server, admin: Connection, eve: Connection) -> None:
+    admin.execute(f"{TABLE}; {BY_MEMBER}")
+    place = position(admin)
+    admin.execute("DELETE FROM member")
+
+    def message(kind: bytes, body: bytes) -> bytes:
+        return kind + struct.pack("!i", len(body) + 4) + body
+
+    for row_count_max in (0, 5):
+        with server.connect(dbname=admin.info.dbname, user="eve") as connection:
+            connection.execute("BEGIN")
+            with socket.socket(fileno=os.dup(connection.fileno())) as raw:
+                raw.settimeout(60)
+                raw.sendall(
+                    message(b"P", b"s\0SELECT ssn FROM t\0\0\0")
+                    + message(b"B", b"p\0s\0" + bytes(6))
+                    + message(b"S", b"")
+                    + message(b"Q", b"SET TRANSACTION AS OF POSITION %d\0" % place)
+                    + message(b"E", b"p\0" + struct.pack("!i", row_count_max))
+                    + message(b"S", b"")
+                )
+                reply = b""
+                while reply.count(b"Z\0\0\0\5") < 3:
+                    reply += raw.recv(4096)
+            connection.close()
+        assert SECRET.encode() not in reply
+
+
+@pytest.mark.parametrize(
+    ("change", "query"),
+    [(f"{MASK}; GRANT SELECT ON v TO eve", "TABLE v"), (f"DROP VIEW v; ALTER TABLE t DROP ssn; {GRANT}", "TABLE t")],
+)
+def test_an_open_transaction_gains_no_replaced_definition(
+    admin: Connection, eve: Connection, change: str, query: str
+) -> None:
+    admin.execute(f"{TABLE}; {VIEW}")
+    eve.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
+    admin.execute(change)
+    with pytest.raises(InsufficientPrivilege):
+        eve.execute(query)
+    eve.execute("ROLLBACK")
+
+
+def test_the_snapshot_of_an_open_transaction_is_not_the_past(admin: Connection, eve: Connection) -> None:
+    admin.execute(f"{TABLE}; {BY_MEMBER}")
+    admin.execute("BEGIN ISOLATION LEVEL REPEATABLE READ")
+    begin = f"BEGIN ISOLATION LEVEL REPEATABLE READ; SET TRANSACTION SNAPSHOT '{value(admin, 'SELECT pg_export_snapshot()')}'"
+    eve.execute(begin)
+    assert value(eve, "SELECT ssn FROM t") == SECRET
+    eve.execute("COMMIT")
+    admin.execute("COMMIT")
+    eve.execute(begin)
+    with pytest.raises(InsufficientPrivilege):
+        eve.execute("SELECT ssn FROM t")
+    eve.execute("ROLLBACK")
+
+
+def test_grants_are_shown_without_breaking_tools(server: Server, admin: Connection) -> None:
+    admin.execute("ALTER DEFAULT PRIVILEGES GRANT HISTORY ON TABLES TO staff")
+    admin.execute(f"{TABLE}; GRANT SELECT, HISTORY ON t TO eve WITH GRANT OPTION")
+    assert value(admin, "SELECT relacl::text FROM pg_class WHERE relname = 't'") == (
+        "{postgres=arwdDxt/postgres,eve=r*/postgres}"
+    )
+    listed = "SELECT grantee, is_grantable FROM information_schema.table_privileges WHERE privilege_type = 'HISTORY'"
+    assert sorted(admin.execute(listed).fetchall()) == [("eve", "YES"), ("staff", "NO")]
+    dsn = f"{server.dsn} dbname={admin.info.dbname}"
+    dumped = subprocess.run([client("pg_dump"), dsn], capture_output=True, text=True, check=True).stdout
+    assert "GRANT SELECT ON TABLE public.t TO eve WITH GRANT OPTION" in dumped
+    subprocess.run([client("psql"), dsn, "-c", r"\dp", "-c", r"\ddp"], capture_output=True, check=True)
+    admin.execute("REVOKE HISTORY ON t FROM eve")
+    asked = "SELECT has_table_privilege('eve', 't', 'HISTORY'), has_table_privilege('staff', 't', 'HISTORY')"
+    assert admin.execute(asked).fetchall() == [(False, True)]
+
+
+# ── change streams ──────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def streamed(server: Server, admin: Connection, user: str = "eve", **parameters: str) -> str:
+    """Return what an HTTP stream has up to a new last row, as JSON."""
+    last = f"last{next(_numbers)}"
+    admin.execute(
+        f"ALTER TABLE t ADD IF NOT EXISTS note text; INSERT INTO t (id, note) VALUES ({last[4:]} + 9, '{last}')"
+    )
+    lines = follow(server, auth=(user, ""), database=admin.info.dbname, **parameters)
+    return json.dumps(run(changes_until(lines, last)))
+
+
+@pytest.mark.parametrize("change", [f"{BLANK}; {GRANT}", f"ALTER TABLE t DROP ssn; {GRANT}"])
+def test_a_new_grant_does_not_open_earlier_changes(
+    server: Server, admin: Connection, eve: Connection, change: str
+) -> None:
+    admin.execute("CREATE PUBLICATION p FOR ALL TABLES")
+    slot = admin.info.dbname
+    admin.execute(f"SELECT pg_create_logical_replication_slot('{slot}', 'pgoutput')")
+    admin.execute(f"{TABLE}; ALTER TABLE t REPLICA IDENTITY FULL")
+    place = position(admin)
+    admin.execute(change)  # one transaction: the row before its UPDATE is as secret as the INSERT
+    assert SECRET not in streamed(server, admin, begin="beginning")
+    assert SECRET not in streamed(server, admin, begin=str(place), snapshot="true")
+
+    async def named() -> list[Any]:
+        lines = follow(server, auth=("eve", ""), database=admin.info.dbname, begin="beginning", tables="t")
+        return [line["error"]["code"] async for line in lines if "heartbeat" not in line]
+
+    assert run(named()) == ["42501"]
+    peek = f"SELECT data FROM pg_logical_slot_peek_binary_changes('{slot}', NULL, NULL, 'proto_version', '1', 'publication_names', 'p')"
+    with pytest.raises(InsufficientPrivilege):
+        eve.execute(peek)
+    admin.execute("GRANT HISTORY ON t TO eve")
+    assert SECRET in str(eve.execute(peek).fetchall())
+    assert SECRET in streamed(server, admin, begin="beginning", tables="t")
+
+
+def test_a_consumer_resumes_without_the_privilege(server: Server, admin: Connection, eve: Connection) -> None:
+    admin.execute("CREATE PUBLICATION p FOR ALL TABLES")
+    slot = admin.info.dbname
+    eve.execute(f"SELECT pg_create_logical_replication_slot('{slot}', 'pgoutput')")
+    place = position(admin)
+    admin.execute(f"{TABLE}; {GRANT}")
+    admin.execute(BLANK)
+    assert SECRET in streamed(server, admin, begin=str(place), tables="t")
+    admin.execute("ALTER TABLE t DROP ssn")
+    for form in ("transaction", "debezium", "dsql"):
+
+        async def first_row(user: str, form: str = form) -> str:
+            lines = follow(server, auth=(user, ""), database=slot, begin=str(place), tables="t", format=form)
+            return await anext(text async for line in lines if '"id": 1' in (text := json.dumps(line)))
+
+        assert [SECRET in run(first_row(user)) for user in ("postgres", "eve", "postgres")] == [True, False, True]
+    changes = (
+        f"pg_logical_slot_get_binary_changes('{slot}', NULL, NULL, 'proto_version', '1', 'publication_names', 'p')"
+    )
+    assert value(eve, f"SELECT count(*) FROM {changes} WHERE get_byte(data, 0) = ascii('I')") == 2
+
+
+def test_messages_take_a_write_privilege(admin: Connection) -> None:
+    emit = "SELECT pg_logical_emit_message(false, 'p', 'm')"
+    admin.execute(f"{TABLE}; GRANT SELECT ON t TO staff; SET ROLE staff; CREATE TEMP TABLE own (a int)")
+    with pytest.raises(InsufficientPrivilege):
+        admin.execute(emit)
+    admin.execute("RESET ROLE; GRANT INSERT (id) ON t TO staff; SET ROLE staff")
+    admin.execute(emit)
+    admin.execute("RESET ROLE; REVOKE EXECUTE ON FUNCTION pg_logical_emit_message(bool, text, text) FROM PUBLIC")
+    admin.execute("SET ROLE staff")
+    with pytest.raises(InsufficientPrivilege):
+        admin.execute(emit)
