@@ -54,6 +54,7 @@ class SessionRow(NamedTuple):
     is_sender: bool = False  # a replication connection
     lock_awaited: str = ""  # its kind, as pg_locks calls it
     certificate: bytes | None = None  # the client's, in DER
+    awaits_worker: bool = False  # its statement waits for a place among the forked workers
 
 
 class WebhookRow(NamedTuple):

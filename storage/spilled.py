@@ -8,7 +8,7 @@ because an event has its writes in the order in which they came, and because tha
 there when it was made: a scan does not meet what its own statement writes.
 
 A copy of the process may read the files and not change them: there all that is written stays in memory (`become_copy`). While something of this module is at
-work no copy is made (`frontend.offload.leaving.SHARED`): one that went on in the middle of a write would have it alone.
+work no copy is made (`frontend.offload.leaving.PREEMPTIBLE`): one that went on in the middle of a write would have it alone.
 """
 
 from __future__ import annotations

@@ -31,6 +31,8 @@ if TYPE_CHECKING:
 
 PLANS_MAX = 2000
 TRIES = 3
+SKIPS_MAX = 63
+"""Executions that go the long way before a plan that has used up its tries gets another one."""
 
 COST_KNOWN_MIN = 100_000.0
 """What a statement must be believed to take, in µs, for a plan of its own, which knows its values: making that takes some milliseconds."""
@@ -67,6 +69,7 @@ class PlannedStatement:
         drawn: OIDs of the sequences of which it draws one value each, where that is known: if the node has these, nothing waits.
         lasting: it writes or draws: what it does stays, and an implicit transaction must be there for it.
         tries: how often it may still turn out long where it was run as a short one (`frontend.session.runner.Runner.briefly`); 0: it is not tried.
+        skips: how many executions go the long way before it is tried again; None: it never runs as a short one.
     """
 
     __slots__ = (
@@ -82,6 +85,7 @@ class PlannedStatement:
         "refusal",
         "relations",
         "returns_rows",
+        "skips",
         "tag",
         "text_formats",
         "tries",
@@ -108,7 +112,18 @@ class PlannedStatement:
         self.refusal = refusal
         is_short = not compiled.inline and not bound.volatile and is_bounded(bound.plan, but_for_scans=True)
         self.tries = TRIES if is_short else 0
+        self.skips = SKIPS_MAX if is_short else None
         self._descriptions: dict[tuple[int, ...], bytes] = {}
+
+    def may_retry(self) -> bool:
+        """Count an execution of a plan without `tries`, and return whether it has been given another try."""
+        if self.skips is None:
+            return False
+        if self.skips:
+            self.skips -= 1
+            return False
+        self.tries, self.skips = 1, SKIPS_MAX
+        return True
 
     def check_rights(self) -> None:
         """42501 where the role may not run it: for what tells the client something before the code runs."""

@@ -63,9 +63,9 @@ async def send_backlog(
         SqlError: what `encode` has raised.
     """
     log = tail.log
-    if follower.is_at_end or not copies.enabled or not copies.has_room or log.large_behind or follower.is_inside_large:
+    if follower.is_at_end or not copies.enabled or log.large_behind or follower.is_inside_large:
         return None
-    if log.lsn - lsn < BACKLOG_BYTES_MIN:
+    if log.lsn - lsn < BACKLOG_BYTES_MIN or not copies.has_room(Errand.login_role_oid):
         return None
     errand = Errand(tail.view, deliver)
     work = _send(tail, follower, encode, errand)

@@ -5,6 +5,9 @@ the time, in order of arrival, and at most `copies_max` copies work at once: a s
 outstayed in the middle of a slice, and is no task that could wait, is copied at once; above `copies_max` its copy is
 stopped until it is its turn, and above `CROWD` times that number the statement is refused.
 
+**No role takes all workers.** Both limits also apply to each login role, with a quarter of `copies_max` (at least one
+worker) kept for the others. A statement whose role has used its share does not hold up those behind it in the queue.
+
 **Copies that hang.** A thread of RocksDB may hold a lock at the moment of the fork, which nobody will release in the copy. The view is
 set up so that reading takes no such lock (storage/view.py), except where RocksDB has changed its state while the fork went on. So a copy
 reads something before all else; one that does not come back from it is ended, and the next one made. Should a copy hang later all the
@@ -19,8 +22,8 @@ import pickle
 import signal
 import socket
 import sys
-from collections import deque
-from collections.abc import Callable, Generator
+from collections import Counter, deque
+from collections.abc import Callable, Generator, Iterable
 from functools import partial
 from pathlib import Path
 from time import perf_counter
@@ -95,42 +98,57 @@ class Copies:
         self.hung = 0
         self.transaction_ids = transaction_ids
         self._copies_max = copies_max
+        self._share = max(copies_max - max(copies_max // 4, 1), 1)  # of one role
         self._bytes_max = bytes_max
         self._next_at = 0.0
         self._stopped: deque[Copy] = deque()
         self._unread: set[Copy] = set()  # their clients do not read what they say, so they do not work
-        self._queue: deque[TaskRunner] = deque()
+        self._queue: dict[TaskRunner, int] = {}  # in order of arrival, with the OID of each one's role
 
     # ── may one be made? ───────────────────────────────────────────────────────────────────────────────────────────
 
-    @property
-    def has_room(self) -> bool:
-        """Whether a copy may be made now, for work that can as well go on here."""
-        return self._working_count < self._copies_max and not self._queue and perf_counter() >= self._next_at
+    def has_room(self, role: int) -> bool:
+        """Check whether a worker may be forked now for a role (OID), for work that can as well go on in the node."""
+        return perf_counter() >= self._next_at and role not in self._full([role]) and self._first_in_queue() is None
 
-    @property
-    def _working_count(self) -> int:
-        return len(self.running) - len(self._unread)
+    def is_waiting(self, tasks: TaskRunner) -> bool:
+        """Check whether a session's statement waits for a place among the workers."""
+        return tasks in self._queue or any(copy.tasks is tasks for copy in self._stopped)
 
-    def admission(self, tasks: TaskRunner) -> Generator[Signal, None, None]:
-        """Wait for one's turn to be copied."""
-        queue = self._queue
-        queue.append(tasks)
+    def _full(self, roles: Iterable[int]) -> set[int]:
+        """Return those of the roles for which no further worker may run now."""
+        working = Counter([copy.role for copy in self.running - self._unread if not copy.is_stopped])
+        is_full = working.total() >= self._copies_max
+        return {role for role in roles if is_full or working[role] >= self._share}
+
+    def _first_in_queue(self) -> TaskRunner | None:
+        full = self._full(self._queue.values())
+        return next((tasks for tasks, role in self._queue.items() if role not in full), None)
+
+    def admission(self, tasks: TaskRunner, role: int) -> Generator[Signal, None, None]:
+        """Wait until a worker may be forked for a role (OID)."""
+        self._queue[tasks] = role
         try:
-            while queue[0] is not tasks or self._working_count >= self._copies_max:
+            while self._first_in_queue() is not tasks:
                 yield Sleep(LISTEN_SECONDS)  # woken by `_call_next`
             while (seconds := self._next_at - perf_counter()) > 0:
                 yield Sleep(seconds)
         finally:
-            queue.remove(tasks)
-            self._call_next(tasks)
+            del self._queue[tasks]
+            self._call_next()
 
-    def _call_next(self, but: TaskRunner | None = None) -> None:
-        """One has ended, or was made: whose turn is it?"""
-        while self._stopped and self._working_count - len(self._stopped) < self._copies_max:
-            self._stopped.popleft().go_on()
-        if self._queue and self._queue[0] is not but and self._working_count < self._copies_max:
-            self._queue[0].wake()
+    def _call_next(self) -> None:
+        """Give free places to stopped workers, and then to the queue."""
+        for copy in list(self._stopped):
+            if not self._full([copy.role]):
+                self._stopped.remove(copy)
+                copy.go_on()
+        if (first := self._first_in_queue()) is not None:
+            first.wake()
+
+    def _stop(self, copy: Copy) -> None:
+        copy.stop()
+        self._stopped.append(copy)
 
     # ── making one ─────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -145,7 +163,7 @@ class Copies:
         if not self.enabled or copy_left_to(sys.exc_info()[1]) is not None:
             return  # what runs now only cleans up behind `Left`
         session = at_work(frame)
-        if session is None:
+        if session is None or session.tasks.node_waits:
             return
         if session.tasks.is_running_here:
             if works_for_all(frame):
@@ -165,7 +183,9 @@ class Copies:
         Raises:
             SqlError: 53000, there are too many already.
         """
-        if len(self.running) >= self._copies_max * CROWD:
+        role = session.context.login_role_oid
+        own_count = sum(copy.role == role for copy in self.running)
+        if len(self.running) >= self._copies_max * CROWD or own_count >= self._share * CROWD:
             raise SqlError(
                 "53000",
                 "too many statements are long or heavy at this moment",
@@ -195,10 +215,9 @@ class Copies:
         self.made += 1
         logger.debug("copy %d made in %.1f ms", process, (now - began) * 1e3)
         copy = Copy(self, session, process, connection)
+        if self._full([role]):
+            self._stop(copy)
         self.running.add(copy)
-        if self._working_count - len(self._stopped) > self._copies_max:
-            copy.stop()
-            self._stopped.append(copy)
         return copy
 
     def _fork(self, view: View) -> tuple[int, socket.socket, object]:
@@ -245,6 +264,8 @@ class Copies:
             self._unread.add(copy)
             self._call_next()
         else:
+            if not copy.is_stopped and self._full([copy.role]):  # its place was given away meanwhile
+                self._stop(copy)
             self._unread.discard(copy)
 
     def forget(self, copy: Copy) -> None:
@@ -257,16 +278,24 @@ class Copies:
 
 
 class Copy:
-    """One copy of the node, as its session sees it."""
+    """One copy of the node, as its session sees it.
+
+    Attributes:
+        role: OID of the login role whose share it counts against.
+        tasks: of its session.
+        is_stopped: it waits for a place.
+    """
 
     def __init__(self, copies: Copies, session: PortableSession, process: int, connection: socket.socket) -> None:
+        self.role = session.context.login_role_oid
+        self.tasks = session.tasks
         self._copies = copies
         self._session = session
         self._process = process
         self._socket = connection
         self._loop = session.connection.loop
         self._open = True
-        self._is_stopped = False
+        self.is_stopped = False
         self._is_followed = False
         self._status: int | None = None  # how the process has ended
         self._processor_ticks = -1
@@ -274,12 +303,12 @@ class Copy:
 
     def stop(self) -> None:
         """It waits for its turn."""
-        self._is_stopped = True
+        self.is_stopped = True
         os.kill(self._process, signal.SIGSTOP)
 
     def go_on(self) -> None:
         """It is its turn."""
-        self._is_stopped = False
+        self.is_stopped = False
         os.kill(self._process, signal.SIGCONT)
 
     def end_unless_followed(self) -> None:
@@ -476,7 +505,7 @@ class Copy:
 
     def _require_life(self) -> None:
         """End a copy that waits for a lock which nobody will release."""
-        if self._is_stopped:
+        if self.is_stopped:
             return
         state, ticks = _activity(self._process)
         if state != "S" or ticks != self._processor_ticks:

@@ -31,6 +31,7 @@ class Errand:
             copy from ending; the work must therefore be small.
     """
 
+    login_role_oid = 0  # background jobs have one share of the workers together
     transaction = None
     last_sequence = 0
     times = (0, 0)

@@ -1,8 +1,9 @@
 """Which work can be left just now, to go on in a copy of the node: the frames on the stack tell.
 
-**What all share is changed whole, or not left.** A statement is left by an exception that may come between any two instructions. The
-modules in `SHARED` change what belongs to the node; while one of them is on the stack nothing is left. Everywhere else code that fills
-a cache for all sessions builds the value aside and stores it when it is complete.
+**Shared state is never left half changed.** A statement is preempted by an exception that may come between any two
+instructions. That is allowed only while every frame on the stack belongs to a module in `PREEMPTIBLE`, so a new module
+is safe by default. Code in those modules that fills a cache for all sessions builds the value aside and stores it when
+it is complete.
 
 **Two kinds of work.** Tasks are generators, and `carried` drives them. Bounded statements run at once, inside a message handler,
 and cost nothing for being able to leave: the frames on the stack tell that they are at work (`at_work`). Their session
@@ -12,6 +13,7 @@ catches `Left`, and waits for the reply.
 from __future__ import annotations
 
 from collections.abc import Generator
+from itertools import accumulate
 from types import CodeType, FrameType
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -21,33 +23,42 @@ from frontend.safepoints import ANSWERING, BOUNDED, FOR_ALL, OPTIONAL, PLAN_FILE
 if TYPE_CHECKING:
     from frontend.offload.portable import PortableSession
 
-SHARED = (
-    "/asyncio/",
-    "/journal/",
-    "/logging/",
-    "/storage/",
-    "/weakref.py",
-    "/_weakrefset.py",
-    "/frontend/isolation/",
-    "/frontend/session/block.py",
-    "/frontend/session/context.py",
-    "/frontend/session/information.py",
-    "/frontend/session/limits.py",
-    "/frontend/session/slot_functions.py",
-    "/frontend/offload/",
-    "/frontend/sql/ddl/draft.py",
-    "/frontend/sql/ddl/sequences.py",
-    "/frontend/wire/connection.py",
-    "/frontend/wire/turn.py",
-    "<frozen importlib",
-)
-"""Parts of file names. Storage and transactions are named as a whole, so that what is added there is safe without anybody's thinking of it."""
+PREEMPTIBLE = frozenset(
+    {
+        # Packages and modules that compute values, plans and catalog rows.
+        "frontend.access_lists", "frontend.builtin", "frontend.context", "frontend.errors", "frontend.functions",
+        "frontend.heavy", "frontend.information", "frontend.keywords", "frontend.memberships", "frontend.parameters",
+        "frontend.rights", "frontend.sql", "frontend.system", "frontend.types",
+        "storage.catalog", "storage.keys", "storage.letters", "storage.records", "storage.rows", "storage.type_forms",
+        # The way from a message to a plan and from rows to a reply, which changes one session only.
+        "frontend.gateway.long_values", "frontend.gateway.plans", "frontend.gateway.shared",
+        "frontend.session.as_of", "frontend.session.client", "frontend.session.clock", "frontend.session.commands",
+        "frontend.session.copy_input", "frontend.session.copying", "frontend.session.cursors", "frontend.session.ddl",
+        "frontend.session.do_blocks", "frontend.session.explain", "frontend.session.explain_expressions",
+        "frontend.session.explain_formats", "frontend.session.explain_plans", "frontend.session.extended_query",
+        "frontend.session.index_jobs", "frontend.session.long_texts", "frontend.session.long_values",
+        "frontend.session.portals", "frontend.session.prepared", "frontend.session.protocol", "frontend.session.replies",
+        "frontend.session.runner", "frontend.session.segment", "frontend.session.simple_query",
+        "frontend.session.streaming", "frontend.session.transaction_commands", "frontend.session.turns",
+        "frontend.wire.copy", "frontend.wire.copy_binary", "frontend.wire.copy_in", "frontend.wire.copy_out",
+        "frontend.wire.messages", "frontend.wire.rowencoder", "frontend.wire.translation",
+        # sys.journal and sys.conflicts.
+        "frontend.stream.changes", "frontend.stream.decoder", "frontend.stream.history", "frontend.stream.losses",
+        "frontend.stream.relations",
+        # Libraries that those call, or that call them back.
+        "_collections_abc", "abc", "base64", "codecs", "collections", "contextlib", "copy", "copyreg", "cryptography",
+        "dataclasses", "datetime", "decimal", "encodings", "enum", "functools", "hashlib", "heapq", "hmac", "ipaddress",
+        "json", "msgspec", "pickle", "random", "re", "re2", "secrets", "sortedcontainers", "sqlglot", "string", "types",
+        "typing", "uuid", "xml", "zoneinfo",
+    }
+)  # fmt: skip
+"""Modules, and packages with all their modules, whose code may be preempted."""
 
-PURE = ("/storage/keys.py", "/storage/rows.py", "/storage/type_forms.py", "/storage/catalog.py")
-"""Among those, the files that only compute: keys, rows and definitions, however large."""
+NOT_PREEMPTIBLE = frozenset({"frontend.sql.ddl.draft", "frontend.sql.ddl.sequences"})
+"""The exceptions within those packages: they allocate identifiers and sequence values for the whole node."""
 
-_is_shared: dict[str, bool] = {}
-"""By file name, whether it has one of the parts in `SHARED`."""
+_is_preemptible: dict[str, bool] = {}
+"""By module name."""
 
 Work = Generator[Any, None, Any]
 """Yields the signals of `frontend.offload.tasks`, and returns what its caller needs to know."""
@@ -116,7 +127,7 @@ def at_work(frame: FrameType | None) -> PortableSession | None:
         if id(code) in BOUNDED:
             session: PortableSession = frame.f_locals["self"].session
             return session if called is not None and _answers(called.f_code) else None
-        if changes_shared(code):
+        if not is_preemptible(frame):
             break
         is_optional = is_optional or (id(code) in OPTIONAL and called is not None)
         called, frame = frame, frame.f_back
@@ -138,15 +149,22 @@ def works_for_all(frame: FrameType | None) -> bool:
     return False
 
 
-def changes_shared(code: CodeType) -> bool:
-    """Whether this function may be in the middle of changing what belongs to the node."""
-    name = code.co_filename
-    found = _is_shared.get(name)
+def is_preemptible(frame: FrameType) -> bool:
+    """Check whether the function in this frame may be preempted at any instruction.
+
+    Generated code (plans, row encoders, methods of named tuples) belongs to no module, and may be.
+    """
+    code = frame.f_code
+    if code.co_name == "__del__":
+        return False
+    if code.co_filename.startswith("<") and not code.co_filename.startswith("<frozen "):
+        return True
+    name = frame.f_globals.get("__name__", "")
+    found = _is_preemptible.get(name)
     if found is None:
-        found = any(part in name for part in SHARED) and not name.endswith(PURE)
-        if not name.startswith((PLAN_FILE, ROW_ENCODER_FILE)):  # of which there are always new ones
-            _is_shared[name] = found
-    return found or code.co_name == "__del__"
+        enclosing = set(accumulate(name.split("."), "{}.{}".format))
+        found = _is_preemptible[name] = bool(enclosing & PREEMPTIBLE) and not enclosing & NOT_PREEMPTIBLE
+    return found
 
 
 def _answers(code: CodeType) -> bool:

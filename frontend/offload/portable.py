@@ -49,6 +49,7 @@ class PortableBlock(Protocol):
 class PortableContext(Context, Protocol):
     """What expressions ask of the session."""
 
+    login_role_oid: int
     sequences: SessionSequences
     random: random.Random
     times: tuple[int, int]

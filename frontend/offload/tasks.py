@@ -38,7 +38,7 @@ from collections import deque
 from collections.abc import Callable, Generator
 from contextvars import copy_context
 from time import perf_counter
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from greenlet import getcurrent, greenlet
 
@@ -70,6 +70,7 @@ PARK: Final = _Named("PARK")
 WRITABLE: Final = _Named("WRITABLE")
 COPY_WAIT: Final = _Named("COPY_WAIT")
 
+Result = TypeVar("Result")
 Signal = _Named | Sleep
 Task = Generator[Signal, None, None]
 
@@ -197,12 +198,13 @@ class TaskRunner:
     Attributes:
         deadline: perf_counter() time at which the running statement times out; 0.0: never.
         uninterruptible: a commit has been proposed: neither cancel nor timeout may break in.
+        node_waits: how many waits are under way whose end only the node hears of (`in_node`).
         raised: what the slice that has just run ended with, if it is for the caller that has begun the slice.
     """
 
     __slots__ = (
         "_cancelled", "_connection", "_parked", "_scheduled", "_stack", "_standing", "_suspended", "_task", "_woken", "_writing",
-        "deadline", "raised", "uninterruptible",
+        "deadline", "node_waits", "raised", "uninterruptible",
     )  # fmt: skip
 
     def __init__(self, connection: Connection) -> None:
@@ -217,6 +219,7 @@ class TaskRunner:
         self._scheduled: Any = None
         self._cancelled: SqlError | None = None
         self.deadline = 0.0
+        self.node_waits = 0
         self.uninterruptible = False
         self.raised: BaseException | None = None
 
@@ -280,6 +283,17 @@ class TaskRunner:
             self._advance(GeneratorExit())
         if task is not None:
             task.close()
+
+    def in_node(self, steps: Generator[float, None, Result]) -> Generator[float, None, Result]:
+        """Run steps that wait for the node, such as for a verdict. The statement is not forked meanwhile.
+
+        While they are suspended their frames are not on the stack, where the watchdog would see them.
+        """
+        self.node_waits += 1
+        try:
+            return (yield from steps)
+        finally:
+            self.node_waits -= 1
 
     def stand_still(self, seconds: float) -> None:
         """Called by what the task runs, however deep: return when `wake` is called, or after that time.

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING
 
 from greenlet import getcurrent
 
-from frontend.offload.leaving import CARRIED, changes_shared
+from frontend.offload.leaving import CARRIED, is_preemptible
 from frontend.offload.tasks import TaskRunner
 from frontend.safepoints import BOUNDED, FOR_LATER, OPTIONAL, PLAN_FILE, PLANNING
 
@@ -155,7 +155,7 @@ def _task_to_halt(frame: FrameType | None) -> TaskRunner | None:
             runner: TaskRunner = frame.f_locals["self"]
             return runner if can_wait else None
         number = id(code)
-        if code is CARRIED or number in BOUNDED or number in OPTIONAL or changes_shared(code):
+        if code is CARRIED or number in BOUNDED or number in OPTIONAL or not is_preemptible(frame):
             return None
         if number in PLANNING:
             context = frame.f_locals.get("context")

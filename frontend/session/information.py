@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Generator, Iterator
-from functools import partial
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Generator, Iterator
+from functools import partial, wraps
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
 
 from frontend.errors import SqlError
 from frontend.information import (
@@ -63,6 +63,22 @@ STATUS_SECONDS_MAX = 30.0
 """Longer than a strong read, a commit and the search may take."""
 
 
+Result = TypeVar("Result")
+Arguments = ParamSpec("Arguments")
+
+
+def _in_node(
+    method: Callable[Concatenate[SessionInformation, Arguments], Steps[Result]],
+) -> Callable[Concatenate[SessionInformation, Arguments], Steps[Result]]:
+    """Keep the statement from being forked while the method waits (`TaskRunner.in_node`)."""
+
+    @wraps(method)
+    def steps(self: SessionInformation, /, *arguments: Arguments.args, **named: Arguments.kwargs) -> Steps[Result]:
+        return self._client.tasks.in_node(method(self, *arguments, **named))
+
+    return steps
+
+
 class SessionInformation:
     """See `frontend.information.SystemInformation`."""
 
@@ -71,6 +87,7 @@ class SessionInformation:
     def __init__(self, client: Client) -> None:
         self._client = client
 
+    @_in_node
     def transaction_status(self, txid: int) -> Generator[float, None, str]:
         """What became of a transaction. One that is open on this node is in progress; any other is decided by the question,
         also one whose COMMIT waits here."""
@@ -157,6 +174,7 @@ class SessionInformation:
         log.write_behind()
         return log
 
+    @_in_node
     def end_lsn(self) -> Generator[float, None, int]:
         """Where this node's journal ends."""
         if (copy := self._client.replies.away) is not None:
@@ -164,6 +182,7 @@ class SessionInformation:
             return lsn
         return (yield from self._client.slots.end())
 
+    @_in_node
     def emit_message(self, is_transactional: bool, prefix: str, content: bytes) -> Generator[float, None, int]:
         """A message for those who follow the journal."""
         client = self._client
@@ -247,6 +266,7 @@ class SessionInformation:
         """The sessions that one waits for."""
         return lock_rows.blocking(self._client.gateway, process_id)
 
+    @_in_node
     def take_lock(
         self, key: AdvisoryKey, is_shared: bool, in_transaction: bool, waits: bool
     ) -> Generator[float, None, bool]:
@@ -258,6 +278,7 @@ class SessionInformation:
             yield from self._client.locks.take(key, is_shared=is_shared, in_transaction=in_transaction, waits=waits)
         )
 
+    @_in_node
     def give_lock_back(self, key: AdvisoryKey, is_shared: bool) -> Generator[float, None, bool]:
         """Once what was taken for the session."""
         if (copy := self._client.replies.away) is not None:
@@ -265,6 +286,7 @@ class SessionInformation:
             return answer
         return (yield from self._client.locks.give_back(key, is_shared=is_shared))
 
+    @_in_node
     def give_locks_back(self) -> Generator[float, None, None]:
         """All that were taken for the session."""
         if (copy := self._client.replies.away) is not None:
@@ -341,6 +363,7 @@ class SessionInformation:
             bool(startup.replication),
             client.lock_wait.kind,
             startup.client_certificate,
+            client.copies.is_waiting(client.tasks),
         )
 
     def jobs(self) -> Iterator[JobRow]:
@@ -352,6 +375,7 @@ class SessionInformation:
                 max(job.rows_total, job.rows_done), job.rows_done, job.started_us, commit_ts + UNIX_EPOCH_MICROSECONDS,
             )  # fmt: skip
 
+    @_in_node
     def wait_for_job(self, job_id: str) -> Generator[float, None, None]:
         """As CREATE INDEX CONCURRENTLY waits."""
         if (copy := self._client.replies.away) is not None:

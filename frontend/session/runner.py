@@ -15,7 +15,7 @@ HOT PATH: `at_once`. The message handler of segments (`Session.run_segment`) doe
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Sequence
-from time import perf_counter
+from time import perf_counter, thread_time
 from typing import TYPE_CHECKING, Any
 
 from frontend.errors import SqlError
@@ -38,8 +38,11 @@ if TYPE_CHECKING:
 
     Replan = Callable[[], tuple[PlannedStatement, Sequence[Any]]]
 
-BRIEF_SECONDS = 0.003
-"""As long as a task's slice."""
+UNMEASURED_SECONDS = 0.001
+"""Wall time before the CPU clock is first read. Reading it is a system call, which short statements must not pay for."""
+
+BRIEF_SECONDS = 0.002
+"""CPU time that a brief statement may take after that. Together they are as long as a task's slice."""
 
 
 class Overlong(Exception):
@@ -135,13 +138,17 @@ class Runner:
             Overlong: it reads many. Nobody has heard of it, but it may have written.
         """
         state.forget_memory()
-        end = perf_counter() + BRIEF_SECONDS
+        measure_at = perf_counter() + UNMEASURED_SECONDS
+        cpu_end = 0.0
         rows: list[Any] = []
         for batch in planned.compiled.run(state):
             rows += batch
-            if perf_counter() > end and self.session.replies.away is None:  # what goes on in a copy has time
-                planned.tries -= 1
-                raise Overlong
+            if perf_counter() > measure_at and self.session.replies.away is None:  # a forked worker has time
+                if not cpu_end:
+                    cpu_end = thread_time() + BRIEF_SECONDS
+                elif thread_time() > cpu_end:
+                    planned.tries -= 1
+                    raise Overlong
         return rows
 
     def try_briefly(self, planned: PlannedStatement, state: ExecutionState) -> Any:

@@ -121,7 +121,7 @@ class PreparedSegment:
         if self.was_long:
             self.was_long = False  # this is the same message again
             return False
-        return self.planned.tries > 0 and (in_block or not self.lasting)
+        return (in_block or not self.lasting) and (self.planned.tries > 0 or self.planned.may_retry())
 
     def complete(self, count: int) -> bytes:
         """CommandComplete, for more rows than there are `tags`."""

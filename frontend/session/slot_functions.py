@@ -47,7 +47,7 @@ def _at_node(
         if copy is not None:
             result: Result = copy.ask("wait", "at_slots", method.__name__, arguments, named)
             return result
-        return (yield from method(self, *arguments, **named))
+        return (yield from self._client.tasks.in_node(method(self, *arguments, **named)))
 
     return steps
 

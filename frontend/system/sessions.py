@@ -58,6 +58,8 @@ def _pg_stat_activity(context: Context) -> Iterator[Row]:
             wait = ("Client", "ClientRead")
         elif session.lock_awaited:
             wait = ("Lock", session.lock_awaited)
+        elif session.awaits_worker:
+            wait = ("IPC", "ForkedWorker")
         backend = "walsender" if session.is_sender else "client backend"
         yield (
             *who, peer_address(session.client_address), None, session.client_port, session.backend_start,

@@ -8,11 +8,14 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Iterator
+from unittest.mock import Mock
 
 import psycopg
 import pytest
 
-from frontend.gateway.plans import TRIES
+from frontend.gateway.plans import SKIPS_MAX, TRIES, PlannedStatement
+from frontend.session.runner import Overlong, Runner
+from frontend.session.segment import PreparedSegment
 from tests.server import Server
 
 pytestmark = pytest.mark.xdist_group("brief_statements")  # one table for all of them
@@ -111,3 +114,30 @@ def test_errors_come_as_ever(connection: Connection) -> None:
         connection.execute(query, (3,))
     with pytest.raises(psycopg.errors.InFailedSqlTransaction):
         connection.execute(query, (1,))
+
+
+@pytest.mark.parametrize("uses_cpu", [False, True])
+def test_only_cpu_time_makes_a_statement_long(uses_cpu: bool) -> None:
+    def batches(state: object) -> Iterator[list[int]]:
+        for number in range(3):
+            end = time.thread_time() + 0.01
+            while uses_cpu and time.thread_time() < end:
+                pass
+            time.sleep(0.01)
+            yield [number]
+
+    runner, planned = Mock(), Mock(tries=TRIES)
+    runner.session.replies.away, planned.compiled.run = None, batches
+    if uses_cpu:
+        with pytest.raises(Overlong):
+            Runner.briefly(runner, planned, Mock())
+    else:
+        assert Runner.briefly(runner, planned, Mock()) == [0, 1, 2]
+    assert planned.tries == TRIES - uses_cpu
+
+
+def test_a_plan_that_was_long_is_tried_again() -> None:
+    segment = PreparedSegment(Mock(), 0)
+    segment.planned = PlannedStatement.__new__(PlannedStatement)
+    segment.planned.tries, segment.planned.skips = 0, SKIPS_MAX
+    assert [segment.may_run(False) for _ in range(SKIPS_MAX + 2)] == [False] * SKIPS_MAX + [True, True]

@@ -7,11 +7,19 @@ iterator then, and move it.
 from __future__ import annotations
 
 import sys
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
-from frontend.offload.leaving import changes_shared
+import psycopg
+import pytest
+
+from frontend.offload import copies
+from frontend.offload.leaving import NOT_PREEMPTIBLE, PREEMPTIBLE, is_preemptible
+from frontend.offload.tasks import TaskRunner
 from storage.view import View
+from tests.server import Server
 from tests.storage.test_view import END, KEYS, PREFIX, events_of
 
 
@@ -24,8 +32,8 @@ class WatchedIterator:
 
     def __getattr__(self, name: str) -> Any:
         frame, found = sys._getframe(1), False
-        while frame.f_back is not None:
-            found = found or changes_shared(frame.f_code)
+        while frame.f_back is not None and frame.f_globals is not globals():
+            found = found or not is_preemptible(frame)
             frame = frame.f_back
         self._undivided.append(found)
         return getattr(self._iterator, name)
@@ -60,3 +68,45 @@ def test_nobody_is_halted_while_he_reads_by_the_shared_iterator(tmp_path: Path) 
     assert len(database.undivided) > 20
     assert all(database.undivided)
     view.close()
+
+
+def test_every_listed_module_exists() -> None:
+    """A module that is renamed must not lose its place in either list unnoticed."""
+    assert [name for name in PREEMPTIBLE | NOT_PREEMPTIBLE if find_spec(name) is None] == []
+
+
+@pytest.mark.parametrize(
+    ("module", "expected"),
+    [("frontend.sql.new", True), ("frontend.session.new", False), ("frontend.sqlite", False), ("new_library", False)],
+)
+def test_code_is_not_preempted_unless_it_is_listed(module: str, expected: bool) -> None:
+    frame = eval(compile("get_frame()", "/storage/x.py", "eval"), {"__name__": module, "get_frame": sys._getframe})
+    assert is_preemptible(frame) == expected
+
+
+def test_preemption_does_not_depend_on_the_installation_directory(tmp_path: Path) -> None:
+    root = tmp_path / "storage" / "journal"
+    root.mkdir(parents=True)
+    for package in ("deploy", "frontend", "journal", "storage", "tests", "loadtest"):
+        (root / package).symlink_to(Path(__file__).parents[2] / package)
+    server = Server()
+    server.environment.update(PYTHONPATH=str(root), PYTHONSAFEPATH="1")
+    with server, server.connect() as connection:
+        assert connection.execute("select length(repeat('x', 70000000))").fetchone() == (70_000_000,)
+        connection.execute("set statement_timeout = '200ms'")
+        with pytest.raises(psycopg.errors.QueryCanceled):
+            connection.execute(r"select repeat('a', 28) || '!' ~ '^(a*)*\1$'")
+
+
+def test_a_statement_is_not_forked_while_its_wait_is_suspended(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The watchdog may tick while the wait's signal passes through the plan. A worker would never get the verdict."""
+    session = Mock(tasks=TaskRunner(Mock()))
+    monkeypatch.setattr(copies, "at_work", lambda frame: session)
+    monkeypatch.setattr(copies.Copies, "fork", fork := Mock(return_value=None))
+    steps = session.tasks.in_node(seconds for seconds in (1.0,))
+    next(steps)
+    copies.Copies(1).leave(None)
+    fork.assert_not_called()
+    assert list(steps) == []
+    copies.Copies(1).leave(None)
+    fork.assert_called_once()

@@ -15,7 +15,7 @@ import socket
 import threading
 import time
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
@@ -498,3 +498,39 @@ def test_work_is_not_left_to_a_copy_while_it_waits(monkeypatch: pytest.MonkeyPat
     session.copies.fork.return_value.follow.return_value = iter(["from the copy"])
     signals = [Sleep(1.0), Sleep(1.0), TICK, TICK]
     assert list(carriage.carried(session, (signal for signal in signals))) == [*signals[:3], "from the copy"]
+
+
+def test_work_is_measured_in_cpu_time() -> None:
+    """Waiting for a core looks like this to the wall clock."""
+
+    def work() -> Generator[object, None, None]:
+        for _ in range(3):
+            time.sleep(carriage.WORK_SECONDS_MAX)
+            yield TICK
+
+    session = Mock()
+    session.copies.always = session.block.transaction.stays_in_node = False
+    session.block.transaction.writes = {}
+    assert list(carriage.carried(session, work())) == [TICK] * 3
+    session.copies.fork.assert_not_called()
+
+
+def test_no_role_occupies_all_workers() -> None:
+    sleeping = b"select length(repeat('x', 2000000 + g)), pg_sleep(600) from generate_series(1, 1) g"
+    long_text = f"select 7 where 7 in ({', '.join(map(str, range(3500)))})"
+    waits = "select count(*) from pg_stat_activity where usename = 'greedy' and wait_event = 'ForkedWorker'"
+    with Server(copies_max="2") as server, server.connect() as connection:
+        connection.execute("create role greedy login; set statement_timeout = '30s'")
+        greedy = [server.connect(user="greedy") for _ in range(3)]
+        for each in greedy[:2]:
+            each.pgconn.send_query(sleeping)
+        wait_until(lambda: len(copies_of(server)) == 2)
+        greedy[2].pgconn.send_query(long_text.encode())  # it is first in the queue
+        assert connection.execute(long_text).fetchall() == [(7,)]
+        wait_until(lambda: connection.execute(waits).fetchone() == (2,))
+        for each in greedy[:2]:
+            each.close()
+        result = greedy[2].pgconn.get_result()
+        assert result is not None
+        assert result.get_value(0, 0) == b"7"
+        greedy[2].close()
