@@ -14,6 +14,7 @@ from frontend.http.login import Login
 from frontend.http.streams import StreamDoor
 from frontend.memberships import LoggedIn
 from frontend.wire.admission import Admission
+from frontend.wire.cancellation import CancelRegistry
 from frontend.wire.tls import ServerTls
 from storage.view import View
 
@@ -31,16 +32,22 @@ class HttpSide:
 
     Args:
         others: everybody who has logged in, at both ports.
+        registry: gives out the process ids of both ports.
     """
 
     def __init__(
-        self, node: Served, admission: Admission, control: Control, others: Callable[[], Collection[LoggedIn]]
+        self,
+        node: Served,
+        admission: Admission,
+        control: Control,
+        others: Callable[[], Collection[LoggedIn]],
+        registry: CancelRegistry,
     ) -> None:
         login = Login(admission, node.view, others)
         routes = Orders(control).routes
         self._streams: StreamDoor | None = None
         if node.gateway is not None and node.gateway.stream is not None:
-            self._streams = StreamDoor(node.gateway, node.gateway.stream, login, VERSION)
+            self._streams = StreamDoor(node.gateway, node.gateway.stream, login, VERSION, registry)
             routes += self._streams.routes
         self._server = HttpServer(node, login, metrics.NodeMetrics(node), routes)
         self.set_tls = self._server.set_tls

@@ -136,6 +136,7 @@ class Node:
         self.gateway: Gateway | None = None
         self.listener: Listener | None = None
         self.http: HttpSide | None = None
+        self._registry = CancelRegistry(config.node_id)
         self.retention: Retention | None = None
         self.reads: StrongReads = LocalReads()
         self.loop_waiting = LoopWaiting()
@@ -392,7 +393,7 @@ class Node:
         await _load("deploy.http_side")
         from deploy.http_side import HttpSide
 
-        self.http = HttpSide(self, self._admission, control, self._logged_in)
+        self.http = HttpSide(self, self._admission, control, self._logged_in, self._registry)
         await self.http.start(sockets, self._tls)
 
     async def _close_http(self, sockets: list[socket.socket]) -> None:
@@ -412,7 +413,8 @@ class Node:
 
     async def _listen(self, gateway: Gateway, tls: ServerTls | None) -> None:
         config = self.config
-        registry = CancelRegistry(config.node_id, self.replica.tell if config.members else None)
+        registry = self._registry
+        registry.forward = self.replica.tell if config.members else None
         self.replica.on_note = registry.forwarded
         self.listener = Listener(
             partial(open_session, gateway),

@@ -405,6 +405,9 @@ class SystemInformation(Protocol):
     def replication_slots(self) -> Iterable[SlotRow]:
         """All of the database, by name."""
 
+    def http_streams(self) -> Iterable[SenderRow]:
+        """List the open change streams of this node's HTTP port."""
+
     def senders(self) -> Iterable[SenderRow]:
         """The replication connections of this node."""
 

@@ -72,6 +72,7 @@ from storage.temporary import TemporaryStore
 if TYPE_CHECKING:
     from pathlib import Path
 
+    from frontend.information import SenderRow
     from frontend.stream.retention import SlotRetention
     from frontend.wire.session_contract import TransactionStatus
     from storage.catalog import Catalog, Relation
@@ -178,6 +179,19 @@ class OpenSession(Protocol):
     def block(self) -> OpenBlock: ...
 
 
+class HttpStream(Protocol):
+    """What sessions know of an open `/v1/stream`."""
+
+    def row(self) -> SenderRow:
+        """Describe it for the statistics views."""
+
+    def cancel(self) -> None:
+        """End it with 57014."""
+
+    def terminate(self, error: SqlError) -> None:
+        """End it with this error."""
+
+
 class DatabaseCounts:
     """What a node's sessions have done in a database. They count by themselves: one addition for each transaction, or temporary file."""
 
@@ -248,6 +262,7 @@ class Gateway:
         self.temporary_directory = temporary_directory
         self.temporary = TemporaryStore(view.store, temporary_bytes_max)
         self.sessions: set[OpenSession] = set()
+        self.http_streams: dict[int, HttpStream] = {}  # by process id
         self.claims = Claims()
         self.conflicts = Conflicts()
         self.commits = Histogram()

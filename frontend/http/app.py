@@ -14,10 +14,12 @@ import logging
 import socket
 from collections.abc import Sequence
 from typing import Protocol
+from urllib.parse import urlsplit
 
 import msgspec
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
+from aiohttp.typedefs import Handler
 from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.registry import Collector
 
@@ -52,6 +54,44 @@ def _request_logger() -> logging.Logger:
     return requests
 
 
+_READ_HEADERS = (
+    "accept",
+    "authorization",
+    "connection",
+    "host",
+    "last-event-id",
+    "origin",
+    "sec-websocket-",
+    "upgrade",
+)
+"""Prefixes of the names of the request headers that are read here. All their valid values are ASCII."""
+
+
+@web.middleware
+async def _refuse_malformed(request: web.Request, handler: Handler) -> web.StreamResponse:
+    """Answer 400 to a header that handlers could neither parse nor quote in an error."""
+    for name, value in request.headers.items():
+        if not _is_well_formed(name.lower(), value):
+            return Refusal("22023", f"the header {ascii(name)} is malformed: {ascii(value[:100])}").response()
+    if not _is_text(request.raw_path):
+        return Refusal("22023", "the URL is not valid UTF-8").response()
+    return await handler(request)
+
+
+def _is_well_formed(name: str, value: str) -> bool:
+    if name in ("host", "origin"):
+        try:
+            urlsplit(f"//{value}" if name == "host" else value)
+        except ValueError:
+            return False
+    return value.isascii() or not name.startswith(_READ_HEADERS)
+
+
+def _is_text(text: str) -> bool:
+    """aiohttp turns bytes that are not UTF-8 into surrogates."""
+    return not any("\ud800" <= character <= "\udfff" for character in text)
+
+
 class HttpServer:
     """The aiohttp application of a node.
 
@@ -80,7 +120,7 @@ class HttpServer:
     async def start(self, sockets: Sequence[socket.socket], tls: ServerTls | None = None) -> None:
         """Serve who comes to these. Clients choose whether they begin with TLS, if there is any."""
         self._visitors = visitors = Visitors(tls)
-        application = web.Application(client_max_size=1 << 20, middlewares=[visitors.notice])
+        application = web.Application(client_max_size=1 << 20, middlewares=[visitors.notice, _refuse_malformed])
         application[VISITORS] = visitors
         application.router.add_get("/health", self._health)
         application.router.add_get("/ready", self._ready)

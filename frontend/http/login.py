@@ -20,6 +20,7 @@ import base64
 import binascii
 import ipaddress
 from collections.abc import Callable, Collection
+from dataclasses import replace
 from urllib.parse import urlsplit
 
 from aiohttp import web
@@ -53,8 +54,8 @@ class Login:
         self._view = view
         self._others = others
 
-    async def enter(self, request: web.Request, database: str | None) -> LoggedIn:
-        """Who it is, and the database that it wants to read; None: the first one, which is `postgres` unless it was renamed.
+    async def enter(self, request: web.Request, database: str | None) -> tuple[LoggedIn, Startup]:
+        """Return who it is and how it has connected. `database` is the one to read; None: the first one, which is `postgres` unless it was renamed.
 
         Raises:
             Refusal: 28P01, 28000: nobody, or nobody who may; 3D000: there is no such database; 53300: not once more.
@@ -63,9 +64,8 @@ class Login:
         if database is None:
             database = self._view.catalogs.first.database.name
         try:
-            user = await self._identify(request, database)
-            startup = Startup(user=user, database=database, client_address=_address(request))
-            return require_login(self._view.catalogs, startup, self._others())
+            startup = await self._identify(request, database)
+            return require_login(self._view.catalogs, startup, self._others()), startup
         except SqlError as error:
             raise _refused(request, error) from error
 
@@ -83,12 +83,12 @@ class Login:
             except SqlError as error:
                 raise _refused(request, error) from error
             return
-        who = await self.enter(request, None)
+        who, _ = await self.enter(request, None)
         if not has_privileges_of(self._view.catalogs.first, who.role, READ_ALL_STATS_ROLE_OID):
             raise Refusal("42501", "this is for superusers and members of the role pg_monitor")
 
-    async def _identify(self, request: web.Request, database: str) -> str:
-        """The role that it has proved to be."""
+    async def _identify(self, request: web.Request, database: str) -> Startup:
+        """Authenticate the client."""
         _require_own_origin(request)
         assert request.transport is not None
         name, password = _credentials(request)
@@ -98,14 +98,20 @@ class Login:
         caller = Caller(user, database, address, request.secure)
         rule = self._admission.rule_for(caller)
         self._admission.require_certificate(rule, certificate, user)
+        startup = Startup(
+            user=user,
+            database=database,
+            client_address=address,
+            client_port=request.transport.get_extra_info("peername")[1],
+            authentication=rule.method,
+        )
         if rule.method == "cert" or (rule.method == "trust" and _is_called_by_address(request)):
-            return user
+            return startup
         if password is None:
             raise Refusal("28P01", "this needs the name and password of a role, by HTTP Basic")
         if not request.secure and not parse_address(address).is_loopback:
             raise Refusal("28000", "passwords are taken over TLS only, but from this machine", "Use https://")
-        await self._admission.prove(rule, caller, network_of(address), password)
-        return user
+        return replace(startup, is_revoked=await self._admission.prove(rule, caller, network_of(address), password))
 
 
 def _refused(request: web.Request, error: SqlError) -> Refusal:

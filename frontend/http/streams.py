@@ -11,9 +11,11 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Sequence
+from dataclasses import replace
 
 from aiohttp import web
 
+from frontend.audit import note
 from frontend.errors import SqlError
 from frontend.gateway.shared import Gateway
 from frontend.http.login import Login
@@ -21,7 +23,9 @@ from frontend.http.outlets import Outlet, SocketOutlet, outlet_of
 from frontend.http.refusals import Refusal
 from frontend.http.stream_request import StreamRequest, find_begin, not_retained, parse_request
 from frontend.http.visitors import VISITORS
+from frontend.information import SenderRow, SessionRow
 from frontend.memberships import LoggedIn
+from frontend.session.clock import postgres_now
 from frontend.stream.changes import Part, TableName
 from frontend.stream.cursors import Cursor
 from frontend.stream.jsonlines import Line, LineEncoder, Moment, heartbeat
@@ -29,6 +33,9 @@ from frontend.stream.relations import Relations
 from frontend.stream.selection import Selection
 from frontend.stream.snapshot import TableSnapshot
 from frontend.stream.tail import STEP_SECONDS, Tail
+from frontend.wire.admission import credential_revoked
+from frontend.wire.cancellation import CancelRegistry
+from frontend.wire.session_contract import Startup
 from journal.errors import NodeFatal
 from storage.beforeimages import HistoryRemoved
 from storage.catalog import Catalog
@@ -39,6 +46,7 @@ RIGHTS_SECONDS = 0.5
 SENT_BYTES = 64 << 10
 """What is encoded before others have their turn."""
 FAREWELL_SECONDS_MAX = 2.0
+QUERY_CHARACTERS_MAX = 1000
 
 
 class StreamDoor:
@@ -48,9 +56,11 @@ class StreamDoor:
         tail: this node's.
         login: says who asks.
         version: of the node.
+        registry: gives out process ids.
     """
 
-    def __init__(self, gateway: Gateway, tail: Tail, login: Login, version: str) -> None:
+    def __init__(self, gateway: Gateway, tail: Tail, login: Login, version: str, registry: CancelRegistry) -> None:
+        self._registry = registry
         self.gateway = gateway
         self.tail = tail
         self.version = version
@@ -79,20 +89,26 @@ class StreamDoor:
         try:
             self._require_room()
             is_current = await self._catch_up()
-            reader = await self._login.enter(request, request.query.get("database"))
+            reader, startup = await self._login.enter(request, request.query.get("database"))
             names = [name for name, _ in request.query.items()]
             wanted = parse_request(request.query, names, request.headers.get("Last-Event-ID"))
             self._require_room()
-            stream = Stream(self, reader, wanted, outlet_of(request), is_current=is_current)
+            process_id, secret = self._registry.allocate()
+            startup = replace(startup, process_id=process_id)
+            stream = Stream(self, reader, startup, request, wanted, is_current=is_current)
         except Refusal as refusal:
             return refusal.response()
         except SqlError as error:
             return Refusal.of(error).response()
         self._streams.add(stream)
+        self._registry.register(process_id, secret, stream)
+        self.gateway.http_streams[process_id] = stream
         try:
             return await stream.run(request)
         finally:
             self._streams.discard(stream)
+            self._registry.release(process_id)
+            del self.gateway.http_streams[process_id]
 
     async def _catch_up(self) -> bool:
         """Have this node know what others know, roles and cursors: whether it does."""
@@ -118,20 +134,35 @@ class Stream:
     """
 
     def __init__(
-        self, door: StreamDoor, reader: LoggedIn, wanted: StreamRequest, outlet: Outlet, *, is_current: bool
+        self,
+        door: StreamDoor,
+        reader: LoggedIn,
+        startup: Startup,
+        request: web.Request,
+        wanted: StreamRequest,
+        *,
+        is_current: bool,
     ) -> None:
         self.reader = reader
+        self._startup = startup
+        self._query = f"GET {request.raw_path[:QUERY_CHARACTERS_MAX]}"
+        self._started_us = postgres_now()
+        self._checked_catalogs: object = None
+        self._error: SqlError | None = None  # why it was ended from outside
         self._history = door.gateway.history
         self._tail = tail = door.tail
-        self._outlet = outlet
+        self._outlet: Outlet = outlet_of(request)
         self._heartbeat_seconds = wanted.heartbeat_seconds
         self._selection = Selection(tail.view, reader, wanted.tables, wanted.operations, messages=wanted.messages)
         now_us = time.time_ns() // 1000
         begin = find_begin(tail, wanted.begin, now_us, snapshot=wanted.snapshot, is_current=is_current)
         self._snapshot_ts = max(begin.before.commit_ts, tail.view.horizon)
         self._relations = Relations(tail.view.catalogs_at(self._snapshot_ts))
-        if wanted.tables is not None:
-            self._require_tables(wanted.tables)
+        try:
+            self._require_tables(wanted.tables or frozenset())
+        except SqlError as error:
+            self._note("refused", error.message)
+            raise
         self._wants_rows = wanted.snapshot or begin.cursor.table > 0
         self._moment = begin.before
         self._cursor = begin.cursor
@@ -157,18 +188,54 @@ class Stream:
             self._work.cancel()
         return self._ended
 
+    def terminate(self, error: SqlError) -> None:
+        """Stop, and send the client this error."""
+        self._error = error
+        self.end()
+
+    def cancel(self) -> None:
+        """Stop as for pg_cancel_backend."""
+        self.terminate(SqlError("57014", "canceling statement due to user request"))
+
+    def row(self) -> SenderRow:
+        """Describe the stream for pg_stat_activity and pg_stat_replication. HTTP clients confirm no positions."""
+        startup, started_us = self._startup, self._started_us
+        session = SessionRow(
+            startup.process_id, *self.reader, "", startup.client_address, startup.client_port, started_us, None,
+            started_us, started_us, "active", self._query, (None, None, None), is_sender=True,
+        )  # fmt: skip
+        state = "streaming" if self._follower.is_at_end else "catchup"
+        return SenderRow(session, state, (self._cursor.lsn + 1, None, None, None), (None, None, None), None)
+
+    def _note(self, event: str, reason: str | None = None) -> None:
+        startup = self._startup
+        note(
+            event,
+            refused=reason is not None,
+            role=startup.user,
+            database=startup.database,
+            address=startup.client_address,
+            process=startup.process_id,
+            method=startup.authentication,
+            reason=reason,
+            statement=self._query,
+        )
+
     async def run(self, request: web.Request) -> web.StreamResponse:
         """Send until somebody ends it."""
         outlet = self._outlet
         work = hearing = None
         try:
+            self._note("stream")
             await outlet.open(request)
             self._work = work = asyncio.create_task(self._send_all())
             request.app[VISITORS].welcome(request, work.cancel)
             if isinstance(outlet, SocketOutlet):
                 hearing = asyncio.create_task(outlet.hear())
                 hearing.add_done_callback(lambda _: work.cancel())
-            await asyncio.wait((work,))
+            while not (await asyncio.wait((work,), timeout=RIGHTS_SECONDS))[0]:
+                if self._error is not None or self._startup.is_revoked():  # also while the client does not read
+                    self.terminate(self._error or credential_revoked())
             await self._say_farewell(request, work)
         finally:
             self._follower.close()
@@ -179,7 +246,9 @@ class Stream:
         return outlet.response
 
     async def _say_farewell(self, request: web.Request, work: asyncio.Task[None]) -> None:
-        error = None if work.cancelled() else work.exception()
+        error = self._error if work.cancelled() else work.exception()
+        if isinstance(error, SqlError) and error.sqlstate in ("28000", "42501"):
+            self._note("refused", error.message)
         if isinstance(error, ConnectionError) or request.transport is None:
             return  # the client has gone
         if isinstance(error, NodeFatal):
@@ -235,6 +304,11 @@ class Stream:
 
     async def _send(self, lines: Sequence[Line]) -> None:
         if lines:
+            catalogs = self._tail.view.catalogs
+            if catalogs is not self._checked_catalogs:  # nothing that follows a revocation is sent
+                self._checked_catalogs = catalogs
+                if self._startup.is_revoked():
+                    raise credential_revoked()
             await self._outlet.send(lines)
             self._heartbeat_due = asyncio.get_running_loop().time() + self._heartbeat_seconds
 

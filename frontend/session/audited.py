@@ -40,24 +40,10 @@ def note_definition(client: Client, node: syntax.Statement, text: str) -> None:
         and isinstance(node, (*DDL_STATEMENTS, syntax_commands.Do))
         and not isinstance(node, syntax_commands.Vacuum)
     ):
-        _note(client, "definition", text)
+        client.context.audit("definition", statement=shown(text))
 
 
 def note_error(client: Client, error: SqlError) -> None:
     """A statement has failed."""
-    if error.sqlstate == INSUFFICIENT_PRIVILEGE:
-        _note(client, "refused", client.current_sql, error.message)
-
-
-def _note(client: Client, event: str, text: str, reason: str | None = None) -> None:
-    context = client.context
-    note(
-        event,
-        refused=reason is not None,
-        role=context.role_name(context.session_role_oid),
-        acting_as=context.role_name(context.role_oid) if context.role_oid != context.session_role_oid else None,
-        database=context.database_name,
-        process=context.backend_pid,
-        reason=reason,
-        statement=shown(text),
-    )
+    if error.sqlstate == INSUFFICIENT_PRIVILEGE and logger.isEnabledFor(logging.WARNING):
+        client.context.audit("refused", reason=error.message, statement=shown(client.current_sql))

@@ -85,6 +85,13 @@ def run_settled(client: Client, node: syntax.Statement, text: str, arguments: Ar
     return result
 
 
+def _run_in_do(client: Client, node: syntax.Statement, text: str) -> Steps:
+    """Each command gets its own line in the audit log, because the text of a DO can hide what it runs."""
+    result: CommandResult = yield from run(client, node, text)
+    note_definition(client, node, text)
+    return result
+
+
 def command_name(node: syntax.Statement) -> str:
     """What PostgreSQL calls a statement that changes the schema."""
     if isinstance(node, syntax_commands.Drop):
@@ -426,7 +433,7 @@ def _call(client: Client, node: syntax_commands.Call, arguments: Arguments) -> S
 
 
 def _do(client: Client, node: syntax_commands.Do, arguments: Arguments) -> Steps:
-    yield from do_blocks.run(client, node, run)
+    yield from do_blocks.run(client, node, _run_in_do)
     return CommandResult("DO")
 
 

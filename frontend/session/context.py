@@ -10,6 +10,7 @@ import random
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
+from frontend.audit import note
 from frontend.errors import SqlError
 from frontend.memberships import is_superuser
 from frontend.parameters.setting_rights import require_examinable, require_settable
@@ -218,6 +219,19 @@ class SessionContext:
     def reads_past(self) -> bool:
         """Whether the transaction reads at a moment that the client chose."""
         return self.block.is_past
+
+    def audit(self, event: str, *, reason: str | None = None, **facts: str | int | None) -> None:
+        """Write a line about this session to the audit log. With a `reason` it records a refusal."""
+        note(
+            event,
+            refused=reason is not None,
+            role=self.role_name(self.session_role_oid),
+            acting_as=self.role_name(self.role_oid) if self.role_oid != self.session_role_oid else None,
+            database=self.database_name,
+            process=self.backend_pid,
+            reason=reason,
+            **facts,
+        )
 
     def provenance(self) -> Provenance:
         """Who proposes: what the journal keeps of it."""

@@ -408,6 +408,8 @@ class SessionInformation:
         if (copy := self._client.replies.away) is not None:
             role: int | None = copy.ask("system", "role_of", process_id)
             return role
+        if (stream := self._client.gateway.http_streams.get(process_id)) is not None:
+            return stream.row().session.role
         client = self._client_of(process_id)
         return client.context.login_role_oid if client is not None else None
 
@@ -421,6 +423,8 @@ class SessionInformation:
             raise SqlError("57014", "canceling statement due to user request")
         if client is not None:
             client.connection.cancel()
+        elif (stream := self._client.gateway.http_streams.get(process_id)) is not None:
+            stream.cancel()
 
     def terminate(self, process_id: int) -> None:
         """End a session of this node."""
@@ -430,6 +434,12 @@ class SessionInformation:
         client = self._client_of(process_id)
         if client is not None:
             client.connection.terminate(admin_shutdown())
+        elif (stream := self._client.gateway.http_streams.get(process_id)) is not None:
+            stream.terminate(admin_shutdown())
+
+    def http_streams(self) -> list[SenderRow]:
+        """List the open change streams of this node's HTTP port."""
+        return [stream.row() for stream in self._client.gateway.http_streams.values()]
 
     def senders(self) -> Iterator[SenderRow]:
         """The replication connections of this node."""

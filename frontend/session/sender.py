@@ -22,9 +22,11 @@ from frontend.stream.permission import Permission
 from frontend.stream.pgoutput import POSTGRES_EPOCH_US, PgOutput, empty_transaction
 from frontend.stream.slots import PROGRESS_SECONDS, Done, Slot, lost, removed
 from frontend.wire import messages
+from frontend.wire.admission import credential_revoked
 from journal.errors import BorealError
 from journal.log.places import position_behind
 from storage.beforeimages import HistoryRemoved
+from storage.catalog import Role
 
 if TYPE_CHECKING:
     from frontend.parameters.settings import Settings
@@ -68,6 +70,8 @@ class Sender:
         self._counters = self._slots.counters[slot.name]
         self._process = session.process_id
         context = session.context
+        self._role = context.login_role_oid
+        self._checked_catalogs: object = None
         self._output = PgOutput(
             options.publications,
             binary=options.binary,
@@ -172,7 +176,10 @@ class Sender:
             self._connection.flush()
             await self._can_write.wait()
             await self._catch_up(follower)
-            for part in await follower.next(PROGRESS_SECONDS):
+            parts = await follower.next(PROGRESS_SECONDS)
+            if self._gateway.view.catalogs is not self._checked_catalogs:
+                self._require_login()
+            for part in parts:
                 if not part.number and not follower.before_images and self._output.compares_rows(part.catalog):
                     follower.close()
                     self._follower = follower = self._tail.follow(part.position, self.slot.database, before_images=True)
@@ -226,6 +233,7 @@ class Sender:
         self._timer = self._connection.loop.call_later(LOOK_SECONDS, self._look_around)
         now = time.monotonic()
         try:
+            self._require_login()
             self._look_at_client(now)
             if now - self._progress_at >= PROGRESS_SECONDS:
                 self._progress_at = now
@@ -236,6 +244,13 @@ class Sender:
                     raise messages.admin_shutdown()
         except SqlError as error:
             self._connection.resume(error)  # which calls `stop`
+
+    def _require_login(self) -> None:
+        """Unlike a session, a stream ends with its credential: it would never have to log in again."""
+        self._checked_catalogs = catalogs = self._gateway.view.catalogs
+        role = catalogs.first.objects.get(self._role)
+        if not (isinstance(role, Role) and role.login) or self._connection.startup.is_revoked():
+            raise credential_revoked()
 
     def _look_at_client(self, now: float) -> None:
         if self._batches != self._connection.batches:

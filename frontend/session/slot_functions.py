@@ -128,6 +128,7 @@ class SlotFunctions:
             minimum = format_lsn(slot.confirmed_lsn)
             raise SqlError("55000", f"cannot advance replication slot to {format_lsn(wanted)}, minimum is {minimum}")
         yield from self._session.decided(partial(self._slots.move, slot, wanted, self._session.process_id))
+        self._client.context.audit("slot advanced", slot=name, lsn=format_lsn(wanted))
         return wanted
 
     @_at_node
@@ -154,6 +155,7 @@ class SlotFunctions:
         output = output_of(options, name)
         end = yield from self._session.end()
         self._client.limits.refresh()
+        self._client.context.audit("stream", slot=name)
         try:
             rows, reached = yield from self._awaited(self._read(slot, end, upto_lsn, count_max or 0, output))
         except (IndexError, HistoryRemoved) as error:

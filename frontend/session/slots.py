@@ -128,6 +128,7 @@ class SessionSlots:
         yield from self.decided(create, partial(self._drop_later, name) if temporary else None)
         if temporary:
             self.temporary.append(name)
+        self.context.audit("slot created", slot=name)
         return point
 
     def drop(self, name: str, *, waits: bool = False) -> Steps[None]:
@@ -144,6 +145,7 @@ class SessionSlots:
             yield WAIT_SECONDS
         if name in self.temporary:
             self.temporary.remove(name)
+        self.context.audit("slot dropped", slot=name)
 
     def hold(self, name: str) -> Steps[Slot]:
         """Begin to stream from a slot."""
@@ -151,6 +153,7 @@ class SessionSlots:
         yield from self.decided(
             partial(self.slots.hold, name, self.database, pid), lambda: self.slots.release(name, 0, pid, lambda _: None)
         )
+        self.context.audit("stream", slot=name)
         return self.slots.require(name)
 
     def end_temporary(self) -> None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING
+from urllib.parse import urlsplit
 
 import msgspec
 
@@ -64,10 +65,14 @@ def change(client: Client, function: str, lsn: int, name: str, *arguments: str |
     transaction.told = True  # a SELECT sends its rows as it goes, so it must not be retried
     try:
         transaction.put(guard_key(name), b"", DELETE)
-        return _FUNCTIONS[function](client, transaction, lsn, name, *arguments)
+        result = _FUNCTIONS[function](client, transaction, lsn, name, *arguments)
     except KeyIsBusy:
         hint = "Try again when that transaction has ended."
         raise SqlError("55006", f'webhook "{name}" is being changed by another transaction', hint=hint) from None
+    # A URL's path, query and user name may be secrets.
+    host = urlsplit(str(arguments[0])).hostname if function == "create_webhook" else None
+    client.context.audit("webhook", function=function, name=name, host=host)
+    return result
 
 
 def _create(

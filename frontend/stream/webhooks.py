@@ -123,13 +123,13 @@ def _key(secret: str) -> bytes:
 
 def check_webhook(webhook: Webhook) -> None:
     """22023 for what cannot be."""
-    address = urlsplit(webhook.url)
     try:
-        has_port = address.port != 0
+        address = urlsplit(webhook.url)
+        is_http = address.scheme in ("http", "https") and bool(address.hostname) and address.port != 0
     except ValueError:
-        has_port = False
+        is_http = False
     is_plain = webhook.url.isprintable() and " " not in webhook.url and len(webhook.url) <= URL_CHARACTERS_MAX
-    if address.scheme not in ("http", "https") or not address.hostname or not has_port or not is_plain:
+    if not (is_http and is_plain):
         raise SqlError(
             "22023", f'"{webhook.url}" is no address that a webhook can have', hint="It begins with https://."
         )

@@ -43,7 +43,7 @@ def _pg_ident_file_mappings(context: Context) -> Iterator[Row]:
 @rows_of("pg_catalog", "pg_stat_activity", from_catalog=False)
 def _pg_stat_activity(context: Context) -> Iterator[Row]:
     """Everybody sees who is there."""
-    for session in context.system.sessions():
+    for session in (*context.system.sessions(), *[stream.session for stream in context.system.http_streams()]):
         role = context.authority.objects.get(session.role)
         database = context.authority.objects.get(session.database)
         who = (

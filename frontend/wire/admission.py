@@ -20,7 +20,7 @@ import os
 import pwd
 import socket
 import struct
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple, Protocol
 
@@ -216,8 +216,10 @@ class Admission:
 
     # ── with a secret ──────────────────────────────────────────────────────────────────────────────────────────────
 
-    async def prove(self, rule: AccessRule, caller: Caller, place: str, secret: str) -> None:
-        """The client has sent a password or a token as it is.
+    async def prove(self, rule: AccessRule, caller: Caller, place: str, secret: str) -> Callable[[], bool]:
+        """Check a password or a token that the client has sent as it is.
+
+        Returns a function that tells whether the credential has been revoked since. A token that merely expires is not.
 
         Args:
             place: where it is, see `guesses`.
@@ -230,16 +232,22 @@ class Admission:
         if turn is not None:
             await turn
         if rule.method == "token":
-            self._require_token(caller, secret)
+            is_revoked = self._require_token(caller, secret)
         else:
             # One at a time, and beside the event loop: strangers get no more of the processor than that.
             loop = asyncio.get_running_loop()
-            stored = self.roles.verifier(user)
+            stored, is_revoked = self.roles.verifier(user), self.watch_password(user)
             if not await loop.run_in_executor(self._passwords, password_proves, user, stored, secret):
                 raise password_failure(user)
         self.guesses.right(place, user)
+        return is_revoked
 
-    def _require_token(self, caller: Caller, secret: str) -> None:
+    def watch_password(self, user: str) -> Callable[[], bool]:
+        """Return a function that tells whether the role's present password has been changed or has expired."""
+        stored = self.roles.verifier(user)
+        return lambda: self.roles.verifier(user) != stored
+
+    def _require_token(self, caller: Caller, secret: str) -> Callable[[], bool]:
         from frontend.wire.tokens import InvalidToken, verify  # few nodes need it
 
         user = caller.user
@@ -255,6 +263,16 @@ class Admission:
             if error.is_genuine:
                 failure.detail = f"The token is not valid: {error}."
             raise failure from error
+        return lambda: (
+            token.key not in self.access.token_keys
+            or token.issued_at <= self.roles.tokens_void_until(user, caller.database)
+        )
+
+
+def credential_revoked() -> SqlError:
+    """Return the error (28000, FATAL) that ends a change stream whose password or token no longer lets it in."""
+    message = "the password or token of this login was changed or revoked, or its role may no longer log in"
+    return SqlError("28000", message, hint="Connect again with a valid credential.", severity="FATAL")
 
 
 def user_of(connected: socket.socket) -> int:

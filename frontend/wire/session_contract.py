@@ -69,6 +69,7 @@ class Startup:
         tls_version: "TLSv1.3" and so on, or None without TLS; tls_cipher and tls_cipher_bits likewise.
         client_certificate: the client's, in DER, which TLS has verified; None where it has none.
         authentication: the method that let the client in, see `frontend.wire.access_rules.Method`.
+        is_revoked: tells whether the client's password or token has been changed or revoked since.
     """
 
     user: str
@@ -83,6 +84,7 @@ class Startup:
     tls_cipher_bits: int | None = None
     client_certificate: bytes | None = None
     authentication: str = "trust"
+    is_revoked: Callable[[], bool] = field(default=lambda: False, compare=False, repr=False)
 
 
 class Connection(Protocol):

@@ -430,6 +430,7 @@ class ClientStart(asyncio.Protocol):
         elif self._exchange is None:
             mechanism, data = messages.parse_sasl_initial_response(body)
             stored = self._listener.admission.roles.verifier(user)
+            self._startup = replace(self._startup, is_revoked=self._listener.admission.watch_password(user))
             verifier = authentication.parse_verifier(stored) if stored is not None else None
             self._exchange = authentication.ScramExchange(user, verifier, mechanism, self._end_point())
             if data is None:
@@ -452,11 +453,13 @@ class ClientStart(asyncio.Protocol):
         assert self._rule is not None
         assert self._caller is not None
         try:
-            await self._listener.admission.prove(self._rule, self._caller, self._place(), secret)
+            is_revoked = await self._listener.admission.prove(self._rule, self._caller, self._place(), secret)
         except SqlError as error:
             if not self._done:
                 self._refuse(error)
         else:
+            assert self._startup is not None
+            self._startup = replace(self._startup, is_revoked=is_revoked)
             self._go_on(self._authenticated)
 
     def _place(self) -> str:

@@ -41,10 +41,11 @@ class InvalidToken(Exception):
 
 
 class Token(NamedTuple):
-    """What a valid one says. `issued_at`: seconds since the Unix epoch."""
+    """What a valid one says. `issued_at`: seconds since the Unix epoch. `key`: the one that verified it."""
 
     role: str
     issued_at: float
+    key: Ed25519PublicKey
 
 
 def sign(key: Ed25519PrivateKey, role: str, cluster: str, seconds: float) -> str:
@@ -86,11 +87,11 @@ def verify(text: str, keys: Sequence[Ed25519PublicKey], cluster: str) -> Token:
             continue
         except jwt.InvalidTokenError as error:
             raise InvalidToken(f"it is no token: {error}") from error
-        return _judge(claims, cluster)
+        return _judge(claims, cluster, key)
     raise InvalidToken("no key of this node has signed it")
 
 
-def _judge(claims: dict[str, object], cluster: str) -> Token:
+def _judge(claims: dict[str, object], cluster: str, key: Ed25519PublicKey) -> Token:
     role, audience, issued_at, expires_at = (claims.get(name) for name in ("sub", "aud", "iat", "exp"))
     if not isinstance(role, str) or not isinstance(issued_at, int | float) or not isinstance(expires_at, int | float):
         raise InvalidToken("it lacks sub, iat or exp", is_genuine=True)
@@ -103,4 +104,4 @@ def _judge(claims: dict[str, object], cluster: str) -> Token:
         raise InvalidToken(f"it is valid in {issued_at - now:.0f} s only: is a clock wrong?", is_genuine=True)
     if expires_at <= now - CLOCK_SECONDS_MAX:
         raise InvalidToken(f"it expired {now - expires_at:.0f} s ago", is_genuine=True)
-    return Token(role, issued_at)
+    return Token(role, issued_at, key)

@@ -33,6 +33,7 @@ from frontend.wire.tokens import CLOCK_SECONDS_MAX, LIFE_SECONDS_MAX, sign
 from journal.frames import write_frame
 from journal.raft.transport import PROTOCOL_VERSION, Hello, _encode
 from loadtest.target import free_port
+from tests.frontend.http.following import Line, follow, run
 from tests.server import Server
 
 HBA = """
@@ -290,6 +291,23 @@ def test_drivers(server: Server, keys: Keys, user: str) -> None:
         )
         assert connection.run("select current_user") == [[user]]
         connection.close()
+
+
+def test_a_stream_ends_when_its_token_is_revoked(server: Server, keys: Keys) -> None:
+    stolen = token(keys.old, since=-60)["password"]
+
+    async def read() -> list[Line]:
+        stream = follow(server, auth=("app", stolen), tls=unverified, database="streamed")
+        await anext(stream)
+        (moment,) = connection.execute("select now()").fetchone() or ("",)
+        connection.execute(f"alter database streamed set boreal.tokens_valid_from = '{moment}'")
+        return [line async for line in stream if "heartbeat" not in line]
+
+    unverified = ssl.create_default_context()
+    unverified.check_hostname, unverified.verify_mode = False, ssl.CERT_NONE
+    with administrator(server) as connection:
+        connection.execute("create database streamed")
+        assert [line["error"]["code"] for line in run(read())] == ["28000"]
 
 
 def test_a_role_s_tokens_are_revoked(server: Server, keys: Keys) -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import io
 import json
 import logging
+import urllib.request
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -100,6 +101,7 @@ def test_the_audit_log() -> None:
             done | {"statement": "create table t (id int)"},
             done | {"statement": "create role app login password …"},
             done | {"statement": "grant create on schema public to app"},
+            done | {"statement": "create table u (id int)"},
             done | {"statement": "do $$ begin create table u (id int); end $$"},
             refused | {"acting_as": "app", "reason": "permission denied for table t", "statement": "select * from t"},
             refused | {"acting_as": "app", "reason": "must be owner of table t", "statement": "drop table t"},
@@ -131,3 +133,27 @@ def test_nobody_forges_lines() -> None:
     assert sum("boreal.audit: login: role postgres" in line for line in lines) == 2
     assert any(r"role x\nINFO boreal.audit: login: role postgres" in line for line in lines)
     assert lines[-1].endswith(r"statement create table t (id int,\nv int)")
+
+
+def test_nothing_of_consequence_is_hidden_from_the_audit_log() -> None:
+    with Server(log_format="json", audit_log="true") as server, server.connect() as connection:
+        connection.execute("create role x")
+        for sql in (
+            "DO $$ BEGIN /* password */ ALTER ROLE x SUPERUSER; END $$",
+            "DO $$ BEGIN EXECUTE 'ALTER RO' || 'LE x SUPERUSER'; END $$",
+            "ALTER /* secret */ ROLE x SUPERUSER PASSWORD $$sesame$$",
+            f"ALTER /* {'x' * 5000} */ ROLE {' ' * 5000} x SUPERUSER",
+        ):
+            before = len(events(server))
+            connection.execute(sql)
+            assert events(server)[before]["statement"].startswith("ALTER ROLE x SUPERUSER")
+        before = len(events(server))
+        connection.execute("select sys.create_webhook('w', 'http://u:sesame@127.0.0.1:1/sesame', '', 'sesame')")
+        connection.execute("select sys.drop_webhook('w')")
+        connection.execute("select pg_create_logical_replication_slot('s', 'pgoutput')")
+        connection.execute("select pg_drop_replication_slot('s')")
+        urllib.request.urlopen(f"http://127.0.0.1:{server.http_port}/v1/stream?snapshot=true").close()
+        found = events(server)[before:]
+        assert [each["event"] for each in found] == ["webhook", "webhook", "slot created", "slot dropped", "stream"]
+        assert (found[-1]["role"], found[-1]["statement"]) == ("postgres", "GET /v1/stream?snapshot=true")
+        assert "sesame" not in server.log.read_text()

@@ -19,7 +19,7 @@ from tests.server import Server
 def server() -> Iterator[Server]:
     with Server() as server, server.connect() as connection:
         connection.execute("create table t (id int primary key, v text)")
-        connection.execute("create role app login password 'sesame-1'")
+        connection.execute("create role app login password 'sesame-1'; create extension pgcrypto")
         yield server
 
 
@@ -86,6 +86,13 @@ def test_only_slow_ones_with_their_whole_duration(server: Server) -> None:
     [
         "alter role app password 'sesame-2'",
         "alter role app password $$sesame-3$$",
+        r"alter role app password E'\'sesame-7'",
+        "alter role app /* was: /* nested */ sesame-8 */ password 'a' -- sesame-9",
+        "select pgp_sym_encrypt('data', 'sesame-10')",
+        "select crypt('sesame-11', gen_salt('md5'))",
+        "select hmac('data', $k$sesame-12 $$ sesame$k$, 'sha1')",
+        "select encrypt('data', 'sesame-13', 'aes')",
+        "prepare p as select $1::text; execute p('sesame-14')",
         "alter role app /* why */ password 'sesame-4'",
         "select sys.create_webhook('w', 'http://127.0.0.1:1/', '', 'sesame-5', 'json', 1)",
     ],
@@ -107,7 +114,7 @@ def test_a_long_statement_is_one_line_of_bounded_length(server: Server) -> None:
         connection.execute("set log_min_duration_statement = 0")
         connection.execute("select 1,\n\t'" + "x" * 10_000 + "'")
         text = logged(server)[-1][3]
-    assert text.startswith("select 1,\\n\\t'xxx")
+    assert text.startswith("select 1, 'xxx")
     assert text.endswith(" more characters)")
     assert len(text) < 4100
 

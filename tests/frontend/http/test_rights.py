@@ -6,6 +6,7 @@ rights, and streams that run while rights change.
 
 from __future__ import annotations
 
+import socket
 import ssl
 import urllib.error
 import urllib.request
@@ -15,6 +16,8 @@ from pathlib import Path
 import psycopg
 import pytest
 
+from frontend.http.stream_request import PARAMETERS
+from tests.compat.test_replication_streams import ending
 from tests.frontend.http.following import TRANSPORTS, Line, Refused, follow, run
 from tests.frontend.wire.serving import make_certificate
 from tests.server import Server
@@ -161,3 +164,65 @@ def test_pages_from_elsewhere_get_nothing(server: Server) -> None:
     with pytest.raises(urllib.error.HTTPError) as raised:
         urllib.request.urlopen(request)
     assert raised.value.code == 403
+
+
+@pytest.mark.parametrize(
+    ("change", "code"),
+    [
+        ("alter role victim password 'other'", "28000"),
+        ("alter role victim valid until '2001-01-01'", "28000"),
+        ("select pg_terminate_backend(pid, 60000) from pg_stat_activity where usename = 'victim'", "57P01"),
+        ("select pg_cancel_backend(pid) from pg_stat_replication where usename = 'victim'", "57014"),
+    ],
+)
+def test_streams_are_listed_and_can_be_ended(server: Server, database: Database, change: str, code: str) -> None:
+    listed = (
+        "select count(distinct pid) from pg_stat_activity join pg_stat_replication using (pid) where query ~ 'v1/s'"
+    )
+
+    async def read() -> list[Line]:
+        streams = [follow(server, transport, auth=("victim", "right")) for transport in TRANSPORTS]
+        for stream in streams:
+            await anext(stream)
+        assert database.execute(f"{listed} and pg_stat_activity.usename = 'victim'").fetchone() == (3,)
+        database.execute(change)
+        database.execute("insert into open values (3, 'nobody hears of it')")
+        return [line for stream in streams async for line in stream]
+
+    database.execute("create role victim login password 'right' in role reader")
+    try:
+        assert [line["error"]["code"] for line in run(read())] == [code] * 3
+    finally:
+        database.execute("delete from open where id = 3; drop role victim")
+
+
+def test_a_replication_stream_ends_with_its_password(server: Server, database: Database) -> None:
+    database.execute("create role sender login replication password 'right'; create publication p")
+    connection = psycopg.pq.PGconn.connect(f"{server.dsn} replication=database user=sender password=right".encode())
+    connection.exec_(b"CREATE_REPLICATION_SLOT s TEMPORARY LOGICAL pgoutput")
+    started = connection.exec_(b"START_REPLICATION SLOT s LOGICAL 0/0 (proto_version '1', publication_names 'p')")
+    assert started.status == psycopg.pq.ExecStatus.COPY_BOTH
+    database.execute("alter role sender password 'other'")
+    assert ending(connection) == ["28000"]
+    connection.finish()
+
+
+@pytest.mark.parametrize("path", [b"/v1/stream", b"/control/position"])
+def test_malformed_requests_are_not_server_errors(server: Server, path: bytes) -> None:
+    def status(query: bytes = b"", **changed: bytes) -> int:
+        headers = {"Host": b"localhost", "Authorization": b"Basic cmVhZGVyOnJpZ2h0"} | changed  # reader:right
+        head = b"".join([b"%b: %b\r\n" % (name.replace("_", "-").encode(), text) for name, text in headers.items()])
+        method = b"POST" if b"control" in path else b"GET"
+        with socket.create_connection(("127.0.0.1", server.http_port), timeout=60) as connection:
+            connection.sendall(b"%b %b%b HTTP/1.1\r\n%b\r\n" % (method, path, query, head))
+            return int(connection.makefile("rb").readline().split()[1])
+
+    assert [status(Origin=b"http://["), status(Host=b"["), status(Last_Event_ID=b"\xff")] == [400] * 3
+    upgrade = {"Upgrade": b"websocket", "Connection": b"upgrade", "Sec_WebSocket_Version": b"13"}
+    for text in (b"[", b"http://[::1", b"a:b:c", b"\xff", b"\xc3\xa4", b"%ff", b"%00", b"%ed%a0%80", b"9" * 5000, b""):
+        for name in ("Host", "Origin", "Last_Event_ID", "Authorization", "Accept", "Sec_WebSocket_Key"):
+            assert status(**{name: text}) < 500, (name, text)
+            assert status(**upgrade, **{name: text}) < 500, (name, text)
+        for name in (*PARAMETERS, "other"):
+            assert status(b"?%b=%b" % (name.encode(), text)) < 500, (name, text)
+    assert "Traceback" not in server.log.read_text()
