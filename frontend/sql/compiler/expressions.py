@@ -32,6 +32,7 @@ from frontend.sql.plan.equivalence import has_hash
 from frontend.types import oids
 from frontend.types.jsondata import is_document
 from frontend.types.registry import hash_key, sort_key, type_by_oid
+from storage.optimizations import ENABLED
 from storage.records import record_class
 from storage.type_forms import form_of
 
@@ -195,7 +196,7 @@ class Expressions:
 
     def _hoisted(self, expression: logical.Expression, binding: Binding) -> Binding:
         """Computed once: before the first row, or where a CASE, AND or OR decides whether it is at all, with the first row that asks."""
-        if is_atom(binding.code) or not self._invariant(expression):
+        if is_atom(binding.code) or not ENABLED.invariant_hoisting or not self._invariant(expression):
             return binding
         if not self._lazy:
             return Binding(self.function.hoist(binding.code), binding.nullable)
@@ -209,8 +210,7 @@ class Expressions:
         arguments = [self.value(argument, scope) for argument in expression.arguments]
         build, uses = self._builder(expression)
         if expression.strict:
-            never_null = expression.operator in _NEVER_NULL_OPERATORS
-            return self._hoisted(expression, self.strict(arguments, build, uses, never_null))
+            return self._hoisted(expression, self.strict(arguments, build, uses, _is_never_null(expression)))
         codes = [argument.code for argument in arguments]
         return self._hoisted(expression, Binding(build(codes), True))
 
@@ -242,7 +242,7 @@ class Expressions:
     def _precompiled(self, expression: logical.Call, implementation: Any) -> str | None:
         """A function of the first argument, where the others are constants (a LIKE pattern)."""
         others = expression.arguments[1:]
-        if implementation.precompile is None or not others:
+        if implementation.precompile is None or not others or not ENABLED.precompiled_patterns:
             return None
         constants = [item.value for item in others if isinstance(item, logical.Constant) and item.value is not None]
         if len(constants) < len(others):
@@ -323,7 +323,7 @@ class Expressions:
         if tests is None:
             return "False"
         body = build(codes)
-        if form != "{}" and expression.operator not in _NEVER_NULL_OPERATORS:
+        if form != "{}" and not _is_never_null(expression):
             body = f"({body}) is False"
         else:
             body = form.format(body)
@@ -360,17 +360,18 @@ class Expressions:
         implementation = expression.path.implementation
         if implementation.inline == "{0}":
             return operand
+        never_null = not implementation.may_return_null
         if implementation.inline is not None and not implementation.context and not implementation.typed:
             inline, names, function = implementation.inline, implementation.names, self.function
             uses = [len(_PLACEHOLDER.findall(inline))]
             return self.strict(
-                [operand], lambda codes: "(" + instantiate(function, inline, names, codes) + ")", uses, True
+                [operand], lambda codes: "(" + instantiate(function, inline, names, codes) + ")", uses, never_null
             )
         lead = self.function.need("context") + ", " if implementation.context else ""
         name = self._callable(implementation, (expression.operand.type,), expression.type)
         if expression.path.method == "domain":
             return Binding(f"{name}({lead}{operand.code})", operand.nullable)
-        return self.strict([operand], lambda codes: f"{name}({lead}{codes[0]})", [1], True)
+        return self.strict([operand], lambda codes: f"{name}({lead}{codes[0]})", [1], never_null)
 
     def _apply_typmod(self, expression: logical.ApplyTypmod, scope: Scope) -> Binding:
         operand = self.value(expression.operand, scope)
@@ -538,7 +539,7 @@ class Expressions:
 
     def _set_of(self, expression: logical.InList, scope: Scope) -> tuple[str, bool, str] | None:
         """(local of the set, whether it certainly has no NULL, hash function) where the list is long and constant."""
-        if len(expression.items) < 5 or not self._in_list_items(expression):
+        if len(expression.items) < 5 or not self._in_list_items(expression) or not ENABLED.hashed_lists:
             return None
         if not is_plain_equality(expression.comparison):
             return None
@@ -592,12 +593,16 @@ class Expressions:
             text = f"({hit} if {key} in {members}[0] else {miss if certain else f'None if {members}[1] else {miss}'})"
         else:
             self._lazy += 1
-            items = [self.value(item, scope) for item in expression.items]
+            items = [self._kept(self.value(item, scope)) for item in expression.items]  # each is evaluated once
             self._lazy -= 1
             tests = " or ".join(
-                [self._compare(expression.comparison, scope, inner, item, how="test") for item in items]
+                [
+                    (f"{code} is not None and " if code != item.code else "")
+                    + self._compare(expression.comparison, scope, inner, item, how="test")
+                    for code, item in items
+                ]
             )
-            nulls = " or ".join([f"{item.code} is None" for item in items if item.nullable])
+            nulls = " or ".join([f"{item.code} is None" for _, item in items if item.nullable])
             text = f"({hit} if {tests} else {f'None if {nulls} else ' if nulls else ''}{miss})"
         if operand.nullable or operand_code != operand.code:
             text = f"(None if {is_none(operand_code)} else {text})"
@@ -738,6 +743,11 @@ _VALUES: dict[type, Any] = {
     logical.ArraySubquery: Expressions._subquery,
     logical.QuantifiedSubquery: Expressions._subquery,
 }
+
+
+def _is_never_null(call: logical.Call) -> bool:
+    """Tell whether a strict call gives NULL only for a NULL argument."""
+    return call.operator in _NEVER_NULL_OPERATORS and not registry.SCALARS[call.signature].may_return_null
 
 
 def _waits(call: logical.Call) -> bool:
