@@ -18,6 +18,8 @@ from storage.mvcc import VersionedStore
 Status = Literal["submitted", "processing", "completed", "failed", "cancelled"]
 
 _PREFIX = keys.prefix(JOBS_STORAGE_ID, 0)
+_PENDING_PREFIX = keys.prefix(JOBS_STORAGE_ID, 1)
+"""Earlier releases do not look here. They would build the index of a pending job although writers do not maintain it."""
 
 
 class Job(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
@@ -33,6 +35,7 @@ class Job(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
         node: where the last batch was written; 0: there was none.
         started_us: µs since 2000.
         sqlstate, message, detail: why it has failed.
+        is_pending: writers do not maintain the index yet. `node` waits for its open transactions before they have to.
     """
 
     job_id: str
@@ -54,6 +57,7 @@ class Job(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
     sqlstate: str = ""
     message: str = ""
     detail: str | None = None
+    is_pending: bool = False
 
     @property
     def is_over(self) -> bool:
@@ -72,20 +76,22 @@ encode_job = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(Job).decode
 
 
-def job_key(index: int) -> bytes:
+def job_key(index: int, *, is_pending: bool = False) -> bytes:
     """The view key of the job of an index, by its OID. The latest one is kept."""
-    return _PREFIX + index.to_bytes(4, "big")
+    return (_PENDING_PREFIX if is_pending else _PREFIX) + index.to_bytes(4, "big")
 
 
 def find_job(store: VersionedStore, snapshot: int, index: int) -> StoredJob | None:
     """The latest job of an index."""
-    version = store.get_version(job_key(index), snapshot)
+    version = store.get_version(job_key(index), snapshot) or store.get_version(
+        job_key(index, is_pending=True), snapshot
+    )
     return StoredJob(_decode(version[1]), version[0]) if version is not None and version[1] else None
 
 
 def all_jobs(store: VersionedStore, snapshot: int) -> Iterator[StoredJob]:
-    """Those that are under way, and those that ended lately, in order of their indexes."""
-    scan = store.scan(_PREFIX, keys.successor(_PREFIX), snapshot)
+    """Those that are under way, and those that ended lately."""
+    scan = store.scan(_PREFIX, keys.successor(_PENDING_PREFIX), snapshot)
     while not scan.done:
         for key, _ in scan.fetch(100):
             found = find_job(store, snapshot, int.from_bytes(key[keys.PREFIX_LENGTH :], "big"))

@@ -29,7 +29,8 @@ import msgspec
 from frontend.context import plain_context
 from frontend.errors import SqlError
 from frontend.isolation.claims import SHARE, KeyIsBusy
-from frontend.isolation.transaction import DELETE, ENTRY_PUT, UNIQUE_PUT, UPDATE, Transaction
+from frontend.isolation.claims import UPDATE as EXCLUSIVE
+from frontend.isolation.transaction import DELETE, ENTRY_PUT, INSERT, UNIQUE_PUT, UPDATE, Transaction
 from frontend.sql.ddl import rewrite
 from frontend.sql.ddl.draft import CatalogDraft, IdentifierAllocator
 from journal.errors import NodeFatal
@@ -53,6 +54,12 @@ CHUNK_ROWS = 128
 
 RUNNING_MAX = 8
 GONE_SECONDS = 10.0
+PENDING_SECONDS_MAX = 600.0
+"""After that any node starts a pending job, since its own node may be gone. Writers that are still open there get 40001."""
+
+QUEUED_SECONDS = 0.05
+"""How long a pending job queues for its table at a time. New writers wait behind it meanwhile."""
+
 UNAVAILABLE_SECONDS = 0.5
 """Before the next try, where the journal takes nothing."""
 
@@ -165,10 +172,12 @@ class IndexBuilds:
         self._wake(work)
 
     def _is_mine(self, job: Job) -> bool:
-        if self.leads() or job.node == self._node.node_id:
+        if job.node == self._node.node_id or (self.leads() and not job.is_pending):
             return True
         seen = self._seen.get(job.index)
-        return seen is not None and self._monotonic() - seen[1] > GONE_SECONDS
+        return seen is not None and self._monotonic() - seen[1] > (
+            PENDING_SECONDS_MAX if job.is_pending else GONE_SECONDS
+        )
 
     def _forget(self, job: Job, commit_ts: int) -> None:
         view = self._node.view
@@ -223,9 +232,12 @@ class IndexBuilds:
             transaction = work.transaction
             try:
                 job = yield from self._advance(job, transaction, work)
-                transaction.put(job_key(work.index), encode_job(job), UPDATE)
+                if job.is_pending:
+                    transaction.put(job_key(work.index, is_pending=True), b"", DELETE)
+                stored = encode_job(msgspec.structs.replace(job, is_pending=False))
+                transaction.put(job_key(work.index), stored, INSERT if job.is_pending else UPDATE)
             except KeyIsBusy as busy:
-                yield from self._wait(busy, work)
+                yield from (self._wait_briefly if job.is_pending else self._wait)(busy, work)
                 continue
             verdict = yield from self._commit(transaction, job, work)
             if verdict.committed:
@@ -261,6 +273,18 @@ class IndexBuilds:
         if not waiter.is_granted:
             claims.leave(waiter)
 
+    def _wait_briefly(self, busy: KeyIsBusy, work: _Work) -> Steps:
+        """Queue for a moment only, so that new writers do not wait for as long as an open transaction lasts."""
+        claims, transaction = self._node.claims, work.transaction
+        assert transaction is not None
+        claims.release(transaction)
+        waiter = claims.wait(busy, transaction, lambda: None)
+        yield QUEUED_SECONDS
+        if not waiter.is_granted:
+            claims.leave(waiter)
+            self._let_go(work)
+            yield UNAVAILABLE_SECONDS
+
     def _commit(self, transaction: Transaction, job: Job, work: _Work) -> Generator[float | None, None, Verdict]:
         decided: list[Verdict] = []
 
@@ -295,6 +319,11 @@ class IndexBuilds:
         draft = CatalogDraft(catalog, transaction, node.identifiers)
         if work.is_cancelled:
             return _given_up(draft, index, msgspec.structs.replace(job, status="cancelled"))
+        if job.is_pending:  # from this commit on every writer maintains the index
+            node.claims.require(table.oid, transaction, EXCLUSIVE)
+            draft.hold(table)
+            draft.put(msgspec.structs.replace(index, immediate=True))
+            return msgspec.structs.replace(job, storage=table.storage, index_id=index.index_id, node=0)
         environment = cast("DdlEnvironment", _Environment(transaction, draft, plain_context(catalog)))
         is_done = table.storage != job.storage
         if not is_done:

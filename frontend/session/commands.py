@@ -78,6 +78,9 @@ def run_settled(client: Client, node: syntax.Statement, text: str, arguments: Ar
     result: CommandResult
     if isinstance(node, index_jobs.Concurrent) and node.concurrently:
         result = CommandResult((yield from index_jobs.run(client, node, text, arguments)))
+    elif isinstance(node, syntax_commands.CreateIndex) and node.asynchronous and index_jobs.must_defer(client, node):
+        jobs = yield from index_jobs.run_deferred(client, node, text, arguments)
+        result = CommandResult("CREATE INDEX", _JOB_COLUMNS, [(job.job_id,) for job in jobs])
     elif isinstance(node, _SETTLED) or (isinstance(node, syntax_commands.SetConstraints) and client.block.deferred):
         result = yield from client.turns.settle(lambda: run(client, node, text, arguments))
     else:

@@ -16,6 +16,7 @@ from frontend.isolation.claims import UPDATE, KeyIsBusy
 from frontend.offload.tasks import Signal
 from frontend.session.ddl import SessionEnvironment, execute_ddl
 from frontend.session.transaction_commands import require_alone
+from frontend.sql.ddl.index_jobs import defer
 from frontend.sql.executor.state import Sleep
 from frontend.sql.executor.values import waiting
 from frontend.sql.parser import syntax_commands, syntax_upkeep
@@ -59,6 +60,31 @@ def run(client: Client, node: Concurrent, text: str, arguments: Arguments) -> Ge
     for job in environment.submitted:
         yield from _until_over(client, job)
     return str(tag)
+
+
+def must_defer(client: Client, node: syntax_commands.CreateIndex) -> bool:
+    """Check whether a CREATE INDEX ASYNC is a transaction of its own that would have to wait for open writers."""
+    block = client.block
+    if block.has_several or block.read_only or (block.transaction is not None and block.transaction.must_propose):
+        return False
+    table = client.gateway.resolve_relation(client.context, node.relation)
+    return bool(client.gateway.claims.blockers(table.oid, block.current(), UPDATE))
+
+
+def run_deferred(
+    client: Client, node: syntax_commands.CreateIndex, text: str, arguments: Arguments
+) -> Generator[Signal, None, list[Job]]:
+    """Commit a CREATE INDEX ASYNC without waiting for the table's writers. Returns its job; none if it was skipped."""
+    environment = SessionEnvironment(client, arguments)
+
+    def define() -> Generator[Signal, None, None]:
+        environment.submitted.clear()
+        yield from execute_ddl(client, node, text, environment)
+        for job in environment.submitted:
+            defer(environment, job, client.gateway.node_id)
+
+    yield from client.turns.until_committed(lambda: client.turns.settle(define))
+    return environment.submitted
 
 
 def _define(

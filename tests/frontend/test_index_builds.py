@@ -199,6 +199,49 @@ def test_definitions_that_change_meanwhile(node: Server, name: str, change: str,
             assert value(connection, f"select count(*) from {name} where a = 3") == rows + 1
 
 
+@pytest.mark.parametrize(
+    "meanwhile",
+    ["select 1", "alter table {0} alter a type bigint", "reindex index {0}_a", "drop index {0}_a", "duplicate"],
+)
+def test_async_answers_while_a_writer_is_open(node: Server, meanwhile: str) -> None:
+    name = f"open_{meanwhile.split()[0]}"
+    with node.connect() as connection, node.connect() as writer:
+        connection.execute(f"create table {name} (id int primary key, a int); insert into {name} values (1, 1), (2, 2)")
+        connection.execute("set statement_timeout = '30s'")
+        writer.execute(f"begin; insert into {name} values (3, 3)")
+        job = value(connection, f"create unique index async {name}_a on {name} (a)")
+        connection.execute(f"update {name} set a = 10 where id = 1")  # new writers are not held up either
+        assert value(connection, f"select status from sys.jobs where job_id = '{job}'") == "submitted"
+        writer.execute(f"update {name} set a = 11 where id = 1")
+        writer.execute(f"insert into {name} values (4, 3)" if meanwhile == "duplicate" else meanwhile.format(name))
+        writer.execute("commit")
+        failure = {"duplicate": errors.UniqueViolation, "drop": errors.UndefinedObject}.get(meanwhile.split()[0])
+        if failure is not None:
+            with pytest.raises(failure):
+                connection.execute(f"call sys.wait_for_job('{job}')")
+            return
+        connection.execute(f"call sys.wait_for_job('{job}')")
+        assert is_valid(connection, f"{name}_a") is True
+        assert value(connection, f"select count(*) from sys.jobs where job_id = '{job}'") == 1
+        for taken in (2, 3, 11):
+            with pytest.raises(errors.UniqueViolation):
+                connection.execute(f"insert into {name} values (9, {taken})")
+        connection.execute(f"insert into {name} values (9, 10)")
+
+
+def test_a_writer_that_is_not_waited_for_cannot_commit_without_its_entries(node: Server) -> None:
+    """Under REPEATABLE READ it takes no locks, like a writer on another node."""
+    with node.connect() as connection, node.connect() as writer, node.connect() as unseen:
+        connection.execute("create table fenced (a int); set statement_timeout = '30s'")
+        writer.execute("begin; insert into fenced values (1)")
+        job = value(connection, "create index async fenced_a on fenced (a)")
+        unseen.execute("begin isolation level repeatable read; insert into fenced values (2)")
+        writer.execute("commit")
+        connection.execute(f"call sys.wait_for_job('{job}')")
+        with pytest.raises(errors.SerializationFailure):
+            unseen.execute("commit")
+
+
 def test_a_job_is_its_role_s(node: Server) -> None:
     """As pg_stat_activity shows sessions: others see that there is something."""
     with node.connect() as connection:

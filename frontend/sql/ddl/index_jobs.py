@@ -8,6 +8,9 @@
 
 The first transaction is what makes this right. Whoever has planned to write by the older definition of the table cannot commit after it (OC001); so a row that is there
 without its entry was there before, and one batch after the other finds them all.
+
+ASYNC must not wait for open writers, so with such writers that transaction is split in two (`defer`). The first adds an
+index that nobody maintains or reads, which conflicts with no writer. The node commits the second when they have ended.
 """
 
 from __future__ import annotations
@@ -16,7 +19,9 @@ from base64 import b32encode
 from hashlib import blake2b
 from typing import TYPE_CHECKING
 
-from frontend.isolation.transaction import INSERT, KEY_UPDATE
+import msgspec
+
+from frontend.isolation.transaction import DELETE, INSERT, KEY_UPDATE
 from frontend.sql.ddl import names
 from storage.jobs import Job, encode_job, job_key
 
@@ -44,7 +49,20 @@ def submit(environment: DdlEnvironment, table: Table, index: Index, command: str
     )
     key = job_key(index.oid)
     transaction.put(key, encode_job(job), KEY_UPDATE if transaction.get(key) else INSERT)
+    if transaction.get(pending := job_key(index.oid, is_pending=True)):  # REINDEX has replaced it
+        transaction.put(pending, b"", DELETE)
     environment.submitted.append(job)
+
+
+def defer(environment: DdlEnvironment, job: Job, node: int) -> None:
+    """Make a job that was just submitted pending at a node. The transaction must do nothing else before it commits."""
+    draft, transaction = environment.draft, environment.transaction
+    draft.put(msgspec.structs.replace(draft.catalog.index(job.index), immediate=False))
+    # Plans for the table stay valid. Other DDL on it still conflicts, on the table's catalog record.
+    transaction.catalog_changes.discard(job.table)
+    transaction.put(job_key(job.index), b"", DELETE)
+    pending = msgspec.structs.replace(job, is_pending=True, node=node)
+    transaction.put(job_key(job.index, is_pending=True), encode_job(pending), INSERT)
 
 
 def _job_id(txid: int, index: int) -> str:
