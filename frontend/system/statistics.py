@@ -58,8 +58,11 @@ def _pg_stat_tables(context: Context) -> Iterator[Row]:
 def _pg_stats(context: Context) -> Iterator[Row]:
     """What ANALYZE or this node has found, of the columns that the role may select."""
     for schema, table in _tables(context):
+        now = context.authority.objects.get(table.oid)
+        if not isinstance(now, Table) or now.storage != table.storage:
+            continue  # an earlier snapshot must not show samples of rows or columns that are gone
         for known in context.system.column_values(table):
-            if not may_tell(context.principal, table, (known.number,)):
+            if now.columns[known.number - 1].dropped or not may_tell(context.principal, table, (known.number,)):
                 continue
             column = table.columns[known.number - 1]
             length = type_by_oid(column.type).length

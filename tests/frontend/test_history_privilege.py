@@ -177,6 +177,17 @@ def test_a_new_role_does_not_see_earlier_definitions(admin: Connection) -> None:
     assert_refused(admin, "SELECT pg_get_viewdef('v')", place)
 
 
+def test_statistics_of_a_dropped_column_are_not_shown(admin: Connection, eve: Connection) -> None:
+    admin.execute(f"{TABLE}; INSERT INTO t VALUES (2, '{SECRET}')")
+    admin.execute("ANALYZE t")
+    assert SECRET in str(admin.execute("SELECT most_common_vals::text FROM pg_stats").fetchall())
+    place = position(admin)
+    admin.execute(f"ALTER TABLE t DROP ssn; {GRANT}")
+    assert SECRET not in str(
+        eve.execute(f"SELECT most_common_vals::text FROM pg_stats AS OF POSITION {place}").fetchall()
+    )
+
+
 def test_plans_of_the_present_are_not_used_in_the_past(admin: Connection, eve: Connection) -> None:
     """No DDL lies between the two moments, so the catalog's version is the same."""
     admin.execute(f"{TABLE}; {BY_MEMBER}; CREATE VIEW v AS SELECT * FROM t; GRANT SELECT ON v TO eve")
