@@ -54,6 +54,7 @@ class SessionRow(NamedTuple):
     is_sender: bool = False  # a replication connection
     lock_awaited: str = ""  # its kind, as pg_locks calls it
     certificate: bytes | None = None  # the client's, in DER
+    awaits_worker: bool = False  # its statement waits for a place among the forked workers
 
 
 class WebhookRow(NamedTuple):
@@ -404,6 +405,9 @@ class SystemInformation(Protocol):
 
     def replication_slots(self) -> Iterable[SlotRow]:
         """All of the database, by name."""
+
+    def http_streams(self) -> Iterable[SenderRow]:
+        """List the open change streams of this node's HTTP port."""
 
     def senders(self) -> Iterable[SenderRow]:
         """The replication connections of this node."""
