@@ -45,8 +45,8 @@ from deploy.config import Config, ConfigError
 from deploy.control import Control
 from deploy.debug.picture import Picture, take_picture
 from deploy.descriptors import clients_max, descriptor_limit, strangers_max
-from deploy.directory import lock, refuse_unfinished
-from deploy.exits import EXIT_VIEW, exit_status
+from deploy.directory import lock, make_private, refuse_unfinished
+from deploy.exits import EXIT_AGAIN, EXIT_VIEW, exit_status
 from deploy.faults import Faults, FaultyNetwork, SkewedClock
 from deploy.faulty_disk import FaultyDisk, FaultySynchronizer
 from deploy.following import BASE_NAME, FollowingView, begin_with_received, mark_damaged
@@ -137,6 +137,7 @@ class Node:
         self.gateway: Gateway | None = None
         self.listener: Listener | None = None
         self.http: HttpSide | None = None
+        self._registry = CancelRegistry(config.node_id)
         self.retention: Retention | None = None
         self.reads: StrongReads = LocalReads()
         self.loop_waiting = LoopWaiting()
@@ -168,10 +169,16 @@ class Node:
         began = time.perf_counter()
         self._tls, access = _load_tls(config), load_access(config)
         self._limits = _wire_limits(config)
+        memory_bytes = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
+        if config.cache_bytes > memory_bytes:  # RocksDB allocates the cache's table at once
+            raise ConfigError(
+                f"cache_bytes {config.cache_bytes} is more than this host's memory of {memory_bytes} bytes"
+            )
         directory = Path(config.data_directory)
-        directory.mkdir(parents=True, exist_ok=True)
+        directory.mkdir(0o700, parents=True, exist_ok=True)
         self._closing.enter_context(lock(directory))
         refuse_unfinished(directory)
+        make_private(directory)
         begin_with_received(self._environment.disk, directory)
         following: FollowingView | None = None
         if not config.is_witness:
@@ -393,7 +400,7 @@ class Node:
         await _load("deploy.http_side")
         from deploy.http_side import HttpSide
 
-        self.http = HttpSide(self, self._admission, control, self._logged_in)
+        self.http = HttpSide(self, self._admission, control, self._logged_in, self._registry)
         await self.http.start(sockets, self._tls)
 
     async def _close_http(self, sockets: list[socket.socket]) -> None:
@@ -413,7 +420,8 @@ class Node:
 
     async def _listen(self, gateway: Gateway, tls: ServerTls | None) -> None:
         config = self.config
-        registry = CancelRegistry(config.node_id, self.replica.tell if config.members else None)
+        registry = self._registry
+        registry.forward = self.replica.tell if config.members else None
         self.replica.on_note = registry.forwarded
         self.listener = Listener(
             partial(open_session, gateway),
@@ -432,7 +440,7 @@ class Node:
             )
         await self._listen_locally(self.listener)
         if config.idle_exit_seconds:
-            self._spawn(end_when_idle(config.idle_exit_seconds, lambda: len(gateway.sessions)))
+            self._spawn(end_when_idle(config.idle_exit_seconds, self.listener, lambda: len(self._logged_in())))
 
     async def _listen_locally(self, listener: Listener) -> None:
         """The Unix socket. In the data directory it is the way in for whoever holds the data, so it must not keep a node from starting."""
@@ -444,7 +452,8 @@ class Node:
                 raise ConfigError(f"pg_socket_directory: {message}")
             logger.warning("%s; there is none until pg_socket_directory names a shorter one", message)
             return
-        await listener.start_unix(str(path))
+        with _naming("pg_socket_directory", str(path.parent)):
+            await listener.start_unix(str(path))
         self._closing.callback(path.unlink, missing_ok=True)
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
@@ -579,7 +588,7 @@ class Node:
         if exit_status(error) == EXIT_VIEW:
             mark_damaged(Path(self.config.data_directory))
             logger.critical("the node stops: %s; the next start deletes the view and replays the event log", error)
-        else:
+        elif exit_status(error) != EXIT_AGAIN:
             logger.critical("the node stops: %s", error)
         self.stopped.set()
 
@@ -771,9 +780,9 @@ def _load_tls(config: Config) -> ServerTls | None:
 
 
 @contextlib.contextmanager
-def _naming(setting: str, port: int) -> Iterator[None]:
+def _naming(setting: str, value: int | str) -> Iterator[None]:
     """An OSError of listening says which setting to change."""
     try:
         yield
     except OSError as error:
-        raise ConfigError(f"{setting} {port}: {error.strerror or error}") from error
+        raise ConfigError(f"{setting} {value}: {error.strerror or error}") from error

@@ -27,6 +27,9 @@ if TYPE_CHECKING:
     from frontend.session.client import Client
     from frontend.stream.slots import Slots
 
+EXPORTED_MAX = 100
+"""Snapshots that one transaction keeps open for import. Importing an older one counts as reading the past."""
+
 Result = TypeVar("Result")
 Arguments = ParamSpec("Arguments")
 ChangeRow = tuple[int, int, bytes]
@@ -44,7 +47,7 @@ def _at_node(
         if copy is not None:
             result: Result = copy.ask("wait", "at_slots", method.__name__, arguments, named)
             return result
-        return (yield from method(self, *arguments, **named))
+        return (yield from self._client.tasks.in_node(method(self, *arguments, **named)))
 
     return steps
 
@@ -120,11 +123,12 @@ class SlotFunctions:
         if not lsn:
             raise SqlError("XX000", "invalid target WAL LSN")
         self._usable(name)
-        wanted = min(lsn, (yield from self._session.end()))
+        wanted = min(self._session.on_timeline(lsn), (yield from self._session.end()))
         if wanted < slot.confirmed_lsn:
             minimum = format_lsn(slot.confirmed_lsn)
             raise SqlError("55000", f"cannot advance replication slot to {format_lsn(wanted)}, minimum is {minimum}")
         yield from self._session.decided(partial(self._slots.move, slot, wanted, self._session.process_id))
+        self._client.context.audit("slot advanced", slot=name, lsn=format_lsn(wanted))
         return wanted
 
     @_at_node
@@ -149,8 +153,10 @@ class SlotFunctions:
         slot = self._usable(name)
         require_database(slot, self._session.database)
         output = output_of(options, name)
+        upto_lsn = None if upto_lsn is None else self._session.on_timeline(upto_lsn)
         end = yield from self._session.end()
         self._client.limits.refresh()
+        self._client.context.audit("stream", slot=name)
         try:
             rows, reached = yield from self._awaited(self._read(slot, end, upto_lsn, count_max or 0, output))
         except (IndexError, HistoryRemoved) as error:
@@ -209,4 +215,7 @@ class SlotFunctions:
         block = self._client.block
         if block.savepoints:
             raise SqlError("25001", "cannot export a snapshot from a subtransaction")
-        return snapshot_name(position_after(self._session.tail.log, block.current().snapshot) - 1)
+        position = position_after(self._session.tail.log, block.current().snapshot) - 1
+        if not block.is_past and position not in block.exported:
+            block.exported, block.is_used = (*block.exported[-EXPORTED_MAX:], position), True
+        return snapshot_name(position)

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from frontend.errors import SqlError
 from frontend.information import Steps
 from frontend.stream.output_options import PLUGIN
-from frontend.stream.slots import Done, Point, Slot, point_now
+from frontend.stream.slots import Done, Point, Slot, other_timeline, point_now
 from journal.event import Verdict
 
 if TYPE_CHECKING:
@@ -65,6 +65,13 @@ class SessionSlots:
     def process_id(self) -> int:
         """Of this session."""
         return self.connection.startup.process_id
+
+    def on_timeline(self, lsn: int) -> int:
+        """Translate a consumer's LSN to the current timeline; 55000 if it lies beyond the branch point of a restore."""
+        translated = self.gateway.timelines.translate(lsn)
+        if translated is None:
+            raise other_timeline(lsn, self.gateway.timelines)
+        return translated
 
     # ── waiting ────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -128,6 +135,7 @@ class SessionSlots:
         yield from self.decided(create, partial(self._drop_later, name) if temporary else None)
         if temporary:
             self.temporary.append(name)
+        self.context.audit("slot created", slot=name)
         return point
 
     def drop(self, name: str, *, waits: bool = False) -> Steps[None]:
@@ -144,6 +152,7 @@ class SessionSlots:
             yield WAIT_SECONDS
         if name in self.temporary:
             self.temporary.remove(name)
+        self.context.audit("slot dropped", slot=name)
 
     def hold(self, name: str) -> Steps[Slot]:
         """Begin to stream from a slot."""
@@ -151,6 +160,7 @@ class SessionSlots:
         yield from self.decided(
             partial(self.slots.hold, name, self.database, pid), lambda: self.slots.release(name, 0, pid, lambda _: None)
         )
+        self.context.audit("stream", slot=name)
         return self.slots.require(name)
 
     def end_temporary(self) -> None:

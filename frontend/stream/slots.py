@@ -26,9 +26,11 @@ import msgspec
 from frontend.errors import SqlError
 from frontend.isolation.verdicts import refusal
 from frontend.stream.commands import NAME_BYTES_MAX
+from frontend.stream.cursors import format_lsn
 from frontend.stream.tail import Tail
 from journal.event import NO_PROVENANCE, Outcome, Proposal, Provenance, Verdict, Write, WriteKind
 from journal.log.places import lsn_of
+from journal.log.timelines import Timelines
 from storage import keys
 from storage.catalog import DATABASE_OID
 from storage.messages import SLOTS_STORAGE_ID
@@ -39,6 +41,7 @@ SLOTS_MAX = 1000
 ATTEMPTS_MAX = 100
 
 _PREFIX = keys.prefix(SLOTS_STORAGE_ID, 0)
+_GUARD_PREFIX = keys.prefix(SLOTS_STORAGE_ID, 2)
 _NAME_CHARACTERS = frozenset("abcdefghijklmnopqrstuvwxyz0123456789_")
 _LOST = frozenset({Outcome.CONFLICT, Outcome.TOO_OLD, Outcome.GIVEN_UP})
 
@@ -55,6 +58,7 @@ class Slot(msgspec.Struct, array_like=True, frozen=True):
         lost: why it cannot be used any more; "": it can.
         database: OID of the one whose changes it is for.
         is_temporary: dropped with the session that made it, which `node` and `pid` name.
+        is_paused: a webhook that sends nothing until `sys.resume_webhook` is called.
     """
 
     name: str
@@ -68,6 +72,7 @@ class Slot(msgspec.Struct, array_like=True, frozen=True):
     is_temporary: bool = False
     definition: bytes = b""
     database: int = DATABASE_OID
+    is_paused: bool = False
 
     @property
     def is_active(self) -> bool:
@@ -75,8 +80,37 @@ class Slot(msgspec.Struct, array_like=True, frozen=True):
         return bool(self.pid)
 
 
-_encode = msgspec.msgpack.Encoder().encode
+encode_slot = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(Slot).decode
+
+
+def decode_slot(value: bytes, timelines: Timelines) -> Slot:
+    """Decode a slot's row as the current timeline sees it.
+
+    The consumer of a slot from before a restore may have received transactions that the restore discarded. Such a slot
+    is lost, and such a webhook is paused. The row's LSN tells its timeline, so a restore need not change any row.
+    """
+    slot = _decode(value)
+    if slot.confirmed_lsn >= timelines.offset:
+        return slot
+    lsn = timelines.translate(slot.confirmed_lsn)
+    if slot.definition and lsn is not None:
+        return msgspec.structs.replace(slot, confirmed_lsn=lsn, is_paused=True)
+    return msgspec.structs.replace(slot, lost=slot.lost or "The database was restored from a backup")
+
+
+def slot_key(name: str) -> bytes:
+    """Return the key of a slot's row."""
+    return _PREFIX + name.encode()
+
+
+def guard_key(name: str) -> bytes:
+    """Return the key that a transaction writes when it changes a webhook. The key never holds a value.
+
+    `Slots.change` reads it, so an update of the slot that races with the transaction is retried, and the transaction
+    itself never conflicts with such updates.
+    """
+    return _GUARD_PREFIX + name.encode()
 
 
 class Journal(Protocol):
@@ -100,6 +134,9 @@ class Node(Protocol):
 
     @property
     def node_id(self) -> int: ...
+
+    @property
+    def timelines(self) -> Timelines: ...
 
 
 Done = Callable[[SqlError | Verdict], None]
@@ -172,7 +209,7 @@ class Slots:
         scan = view.store.scan(_PREFIX, keys.successor(_PREFIX), view.snapshot)
         found = []
         while not scan.done:
-            found += [_decode(value) for _, value in scan.fetch(SLOTS_MAX)]
+            found += [decode_slot(value, self._node.timelines) for _, value in scan.fetch(SLOTS_MAX)]
         return found
 
     def find(self, name: str) -> Slot | None:
@@ -186,8 +223,8 @@ class Slots:
 
     def _stored(self, name: str) -> Slot | None:
         view = self._node.view
-        value = view.store.get(_PREFIX + name.encode(), view.snapshot)
-        return _decode(value) if value else None
+        value = view.store.get(slot_key(name), view.snapshot)
+        return decode_slot(value, self._node.timelines) if value else None
 
     def require(self, name: str) -> Slot:
         """The slot of this name; 42704 where there is none."""
@@ -224,8 +261,10 @@ class Slots:
             done(Verdict(Outcome.COMMITTED))
             return
         kind = WriteKind.DELETE if after is None else WriteKind.INSERT if before is None else WriteKind.KEY_UPDATE
-        write = (_PREFIX + name.encode(), b"" if after is None else _encode(after), int(kind))
-        proposal = Proposal(self._node.next_transaction_id(), snapshot, [write, *also], provenance=provenance)
+        write = (slot_key(name), b"" if after is None else encode_slot(after), int(kind))
+        proposal = Proposal(
+            self._node.next_transaction_id(), snapshot, [write, *also], reads=[guard_key(name)], provenance=provenance
+        )
 
         def decided(verdict: Verdict) -> None:
             if verdict.outcome in _LOST and attempt < ATTEMPTS_MAX:
@@ -239,7 +278,7 @@ class Slots:
         """42602 for a name that cannot be one, 42710 where there is one of this name, 53400 where there are too many."""
         check_name(name)
         if self.find(name) is not None:
-            raise _existing(name)
+            raise existing(name)
         if len(self.all()) >= SLOTS_MAX:
             raise SqlError("53400", "all replication slots are in use", hint=f"There can be {SLOTS_MAX}. Drop one.")
 
@@ -253,7 +292,7 @@ class Slots:
 
         def make(before: Slot | None) -> Slot:
             if before is not None and before != gone:
-                raise _existing(name)
+                raise existing(name)
             return slot
 
         def created(result: SqlError | Verdict) -> None:
@@ -437,6 +476,17 @@ def lost(slot: Slot) -> SqlError:
     return removed(slot.confirmed_lsn, f"{slot.lost}.", "Drop the slot, and begin with a new one and a new snapshot.")
 
 
+def other_timeline(lsn: int, timelines: Timelines) -> SqlError:
+    """Build the error 55000 for an LSN that is not in the history of a restored database."""
+    return SqlError(
+        "55000",
+        f"requested starting point {format_lsn(lsn)} is not in this server's history",
+        detail=f"The database was restored from a backup and is on timeline {timelines.number}. "
+        "The consumer may have transactions that this timeline does not have.",
+        hint="Discard the consumer's data and position, and start again with a new snapshot.",
+    )
+
+
 def removed(lsn: int, detail: str, hint: str | None = None) -> SqlError:
     """55000: what a consumer wants next is not there any more. Debezium knows this by its text, with the segment that pg_walfile_name names."""
     segment = lsn >> 24
@@ -444,7 +494,8 @@ def removed(lsn: int, detail: str, hint: str | None = None) -> SqlError:
     return SqlError("55000", f"requested WAL segment {name} has already been removed", detail=detail, hint=hint)
 
 
-def _existing(name: str) -> SqlError:
+def existing(name: str) -> SqlError:
+    """Return the error (42710) for a slot name that is taken."""
     return SqlError("42710", f'replication slot "{name}" already exists')
 
 
