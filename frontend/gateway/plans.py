@@ -18,6 +18,7 @@ from frontend.sql.compiler.plan import is_bounded
 from frontend.sql.executor.state import ExecutionState
 from frontend.sql.parser import syntax
 from frontend.sql.plan.logical import Call, Constant, Insert, OneRow
+from frontend.sql.plan.value_identity import identity
 from frontend.sql.plan.walk import walk, walk_local
 from frontend.types import oids
 from frontend.types.registry import type_by_oid
@@ -190,8 +191,8 @@ class LiftedPlan:
         self.converters = tuple(converters) if any(converters) else None
 
     def fixed_values(self, literals: Sequence[Any]) -> tuple[Any, ...]:
-        """The part of the literals that the plan depends on; types told apart (1 is not 1.0)."""
-        return tuple((type(literals[index]), literals[index]) for index in self.fixed)
+        """The part of the literals that the plan depends on, as a key in which 1, 1.0 and 1.00 differ."""
+        return tuple([identity(literals[index]) for index in self.fixed])
 
     def parameters(self, literals: Sequence[Any], context: Context) -> Sequence[Any]:
         """Literal values as the plan wants them; raises what the type's input function raises."""

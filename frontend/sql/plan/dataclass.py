@@ -2,7 +2,8 @@
 
 Python's own makes six functions of text for each class, a millisecond in all. There are some eighty kinds of nodes, so that was a tenth of the time until a node
 of the cluster is ready; and most statements need ten of them. Here a class gets its functions with its first instance. To type checkers it is Python's own
-(see who imports it), and `dataclasses.fields`, `replace` and `is_dataclass` work.
+(see who imports it), and `dataclasses.fields`, `replace` and `is_dataclass` work. A field with the metadata `compared_by` is
+compared and hashed by that function of its value.
 """
 
 from __future__ import annotations
@@ -48,8 +49,14 @@ def _complete(kind: Any) -> None:
             parameter, value = f"{name}=_missing", f"_make_{name}() if {name} is _missing else {name}"
         parameters.append(parameter)
         body.append(f"    _set(self, {name!r}, {value})")
-    compared = [field.name for field in dataclasses.fields(kind) if field.compare]
-    own, others = ("".join(f"{each}.{name}, " for name in compared) for each in ("self", "other"))
+    compared = []
+    for field in dataclasses.fields(kind):
+        if "compared_by" in field.metadata:
+            names[f"_key_{field.name}"] = field.metadata["compared_by"]
+            compared.append(f"_key_{field.name}({{0}}.{field.name}), ")
+        elif field.compare:
+            compared.append(f"{{0}}.{field.name}, ")
+    own, others = ("".join(compared).format(each) for each in ("self", "other"))
     lines = [
         f"def __init__(self, *, {', '.join(parameters)}):" if parameters else "def __init__(self):",
         *(body or ["    pass"]),

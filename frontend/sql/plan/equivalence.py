@@ -29,7 +29,7 @@ def has_subquery(expression: logical.Expression) -> bool:
 
 
 def has_hash(expression: logical.Expression) -> bool:
-    """Whether the expression can be looked up by value: constants of array types hold lists, tables in subqueries dictionaries."""
+    """Whether the expression can be looked up by value: tables in subqueries hold dictionaries."""
     try:
         hash(expression)
     except TypeError:
@@ -53,7 +53,7 @@ def _same(left: Any, right: Any, renamed: dict[int, int]) -> bool:
         return False
     if isinstance(left, tuple):
         return len(left) == len(right) and all(_same(a, b, renamed) for a, b in zip(left, right, strict=True))
-    if not dataclasses.is_dataclass(left):
+    if isinstance(left, logical.Constant) or not dataclasses.is_dataclass(left):
         return bool(left == right)
     for field in dataclasses.fields(left):
         if not field.compare or field.name == "outer" or (field.name == "name" and isinstance(left, logical.Column)):

@@ -19,6 +19,8 @@ from __future__ import annotations
 from dataclasses import field
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
+from frontend.sql.plan.value_identity import identity
+
 if TYPE_CHECKING:
     from dataclasses import dataclass
 
@@ -60,9 +62,9 @@ class Expression:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Constant(Expression):
-    """A constant in its in-memory form; None is NULL."""
+    """A constant in its in-memory form; None is NULL. 1.0 and 1.00 are different constants."""
 
-    value: Any
+    value: Any = field(metadata={"compared_by": identity})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
