@@ -121,7 +121,8 @@ def _local_to_utc(context: Context, value: int) -> int:
     return min(utc, TIMESTAMP_INFINITY - 1)
 
 
-def _moment(context: Context | None, value: int, oid: int, other: int) -> int:
+def comparable_moment(context: Context | None, value: int, oid: int, other: int) -> int:
+    """Return a date or timestamp of type `oid` in microseconds, as it is compared with a value of type `other`."""
     if oid == oids.DATE:
         value = _date_to_timestamp(value)
     if other == oids.TIMESTAMPTZ and oid != oids.TIMESTAMPTZ:
@@ -188,13 +189,13 @@ def _register_moments(name: str, compare: Callable[[Any, Any], Any], left: int, 
     if oids.TIMESTAMPTZ in (left, right):
 
         def with_zone(context: Context, one: int, two: int) -> Any:
-            return compare(_moment(context, one, left, right), _moment(context, two, right, left))
+            return compare(comparable_moment(context, one, left, right), comparable_moment(context, two, right, left))
 
         scalar(name, context=True)(with_zone)
         return
 
     def without_zone(one: int, two: int) -> Any:
-        return compare(_moment(None, one, left, right), _moment(None, two, right, left))
+        return compare(comparable_moment(None, one, left, right), comparable_moment(None, two, right, left))
 
     scalar(name)(without_zone)
 

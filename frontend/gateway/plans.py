@@ -9,7 +9,7 @@ one search path; the gateway's caches key on those, so DDL simply makes old plan
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
 from frontend.builtin.registry import IDENTITY_VALUE
@@ -33,11 +33,6 @@ if TYPE_CHECKING:
 PLANS_MAX = 2000
 TRIES = 3
 
-COST_KNOWN_MIN = 100_000.0
-"""What a statement must be believed to take, in µs, for a plan of its own, which knows its values: making that takes some milliseconds."""
-
-COSTLY_PLANS_MAX = 200
-
 _DRAWING = ("nextval(", "setval(", IDENTITY_VALUE)
 
 PLANNABLE = (syntax.Select, syntax.Insert, syntax.Update, syntax.Delete, syntax.Merge)
@@ -60,6 +55,7 @@ class PlannedStatement:
     Attributes:
         bound: what the binder said: columns, parameters, relations, whether it writes.
         compiled: the code.
+        choose: gives the variant of it that an execution runs (`plan_variants`); None where there is only one.
         returns_rows: a query, or RETURNING; a query's rows may have no columns.
         refusal: why the role that it was planned for may not run it; its code says so, too. None where it may.
         tag: "SELECT", "INSERT 0", "UPDATE" or "DELETE"; the row count follows.
@@ -74,6 +70,7 @@ class PlannedStatement:
         "_descriptions",
         "bound",
         "changes_shared",
+        "choose",
         "columns",
         "compiled",
         "drawn",
@@ -89,7 +86,14 @@ class PlannedStatement:
         "writes",
     )
 
-    def __init__(self, bound: BoundStatement, compiled: CompiledPlan, refusal: str | None = None) -> None:
+    def __init__(
+        self,
+        bound: BoundStatement,
+        compiled: CompiledPlan,
+        refusal: str | None = None,
+        choose: Callable[[ExecutionState], CompiledPlan] | None = None,
+    ) -> None:
+        self.choose = choose
         self.bound = bound
         self.compiled = compiled
         self.columns = bound.columns
@@ -110,6 +114,11 @@ class PlannedStatement:
         is_short = not compiled.inline and not bound.volatile and is_bounded(bound.plan, but_for_scans=True)
         self.tries = TRIES if is_short else 0
         self._descriptions: dict[tuple[int, ...], bytes] = {}
+
+    def renew_tries(self) -> None:
+        """Allow a statement that is still tried as a short one all of its tries again, and one for planning."""
+        if self.tries:
+            self.tries = TRIES + 1
 
     def check_rights(self) -> None:
         """42501 where the role may not run it: for what tells the client something before the code runs."""
@@ -175,14 +184,12 @@ class LiftedPlan:
         fixed: indexes of literals whose values are part of the plan; such a plan is found under those values too.
         converters: for each literal a type's input function where it is a string of another type, else None; None as a
             whole where no literal needs any.
-        is_costly: the plan is not run, since one that knows the values is worth its while.
     """
 
-    __slots__ = ("converters", "fixed", "is_costly", "planned")
+    __slots__ = ("converters", "fixed", "planned")
 
     def __init__(self, planned: PlannedStatement, kinds: Sequence[str], fixed: Sequence[int]) -> None:
         self.planned = planned
-        self.is_costly = planned.compiled.statement.cost > COST_KNOWN_MIN
         self.fixed = tuple(fixed)
         converters: list[Any] = []
         for index, (kind, oid) in enumerate(zip(kinds, planned.parameters, strict=False)):

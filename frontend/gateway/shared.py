@@ -23,8 +23,8 @@ from frontend.gateway.advisory_locks import AdvisoryLocks
 from frontend.gateway.index_builds import IndexBuilds
 from frontend.gateway.journalled_locks import JournalledLocks
 from frontend.gateway.notifications import Notifications
+from frontend.gateway.plan_variants import PlanVariants
 from frontend.gateway.plans import (
-    COSTLY_PLANS_MAX,
     NO_ARGUMENTS,
     PLANS_MAX,
     Arguments,
@@ -44,7 +44,7 @@ from frontend.reads import LocalReads, StrongReads
 from frontend.safepoints import PLANNING
 from frontend.sql.binder import bind
 from frontend.sql.binder.types import Types
-from frontend.sql.compiler.plan import compile_plan, refuse
+from frontend.sql.compiler.plan import refuse
 from frontend.sql.ddl.draft import IdentifierAllocator
 from frontend.sql.ddl.sequences import SequenceAllocator
 from frontend.sql.parser import syntax
@@ -247,11 +247,11 @@ class Gateway:
         self.copies = copies or Copies()
         self.watchdog: Watchdog | None = None
         self.plans: BoundedCache[Any, LiftedPlan] = BoundedCache(PLANS_MAX)
-        self.plans_for_values: BoundedCache[tuple[str, int], PlannedStatement] = BoundedCache(COSTLY_PLANS_MAX)
         self.prepared_plans: BoundedCache[Any, PlannedStatement] = BoundedCache(PLANS_MAX)
         self.parsed: BoundedCache[str, list[Parsed]] = BoundedCache(PLANS_MAX)
         self.identifiers = IdentifierAllocator(node_id)
         self.statistics = Statistics(view, self.temporary)
+        self.variants = PlanVariants(self.statistics)
         self.sequences = SequenceAllocator(self, monotonic)
         self._scopes: BoundedCache[Any, int] = BoundedCache(10_000)
         self._scope_numbers = count(1)
@@ -354,22 +354,11 @@ class Gateway:
         try:
             if found is None:
                 found = self._plan_lifted(context, text, key, scope, literals)
-            if found.is_costly and literals:
-                return self._plan_for_values(context, text, scope), ()
             return found.planned, self.literal_values(context, found, text, literals)
         except SqlError as error:
             if error.position and whole is None:
                 error.position += parsed.position - 1
             raise
-
-    def _plan_for_values(self, context: PlanningContext, text: str, scope: int) -> PlannedStatement:
-        """The plan of one text alone, which knows its literals: how many rows they leave, and what can be computed before."""
-        found = self.plans_for_values.get((text, scope))
-        if found is None:
-            found = self._plan_as_written(context, text)
-            if not found.bound.momentary:
-                self.plans_for_values.put((text, scope), found)
-        return found
 
     def literal_values(
         self, context: PlanningContext, lifted: LiftedPlan, text: str, literals: Sequence[Any]
@@ -433,15 +422,14 @@ class Gateway:
         for notice in bound.notices:
             context.notice("00000", notice)
         refused = refusal(context.principal, bound.rights, bound.functions)
-        planned = plan(bound, catalog, self.statistics)
         if refused is not None:
-            return PlannedStatement(bound, refuse(planned, refused), refused)
+            return PlannedStatement(bound, refuse(plan(bound, catalog, self.statistics), refused), refused)
         empty = next((one.relation.name for one in bound.rights if _is_unpopulated(one.relation)), None)
         if empty is not None:
             reason = f'materialized view "{empty}" has not been populated'
             hint = "Use the REFRESH MATERIALIZED VIEW command."
-            return PlannedStatement(bound, refuse(planned, reason, "55000", hint))
-        return PlannedStatement(bound, compile_plan(planned))
+            return PlannedStatement(bound, refuse(plan(bound, catalog, self.statistics), reason, "55000", hint))
+        return self.variants.planned(bound, catalog)
 
     def plan_node(
         self, context: PlanningContext, node: syntax.Statement, parameter_types: Sequence[int] = ()

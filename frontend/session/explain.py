@@ -69,11 +69,13 @@ def _explain(
     planning = perf_counter() - started
     planned.check_rights()
     compiled = planned.compiled
+    if planned.choose is not None and not options.generic_plan:
+        compiled = planned.choose(client.runner.execution(arguments.values))
     state: ExecutionState | None = None
     started = perf_counter()
     written = 0, 0
     if options.analyze:
-        compiled = compile_plan(planned.compiled.statement, instrument=True)
+        compiled = compile_plan(compiled.statement, instrument=True)
         state = client.runner.start(planned, arguments.values)
         transaction = state.transaction
         written = len(transaction.writes), transaction.bytes

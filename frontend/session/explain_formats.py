@@ -89,7 +89,7 @@ def for_programs(node: Node, options: Options) -> Node:
 # ── for people ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
 _SHOWN = (
-    "Output", "Recheck Cond", "Index Cond", "Hash Cond", "Join Filter", "Rows Removed by Join Filter", "Sort Key", "Presorted Key", "Group Key",
+    "Output", "One-Time Filter", "Recheck Cond", "Index Cond", "Hash Cond", "Join Filter", "Rows Removed by Join Filter", "Sort Key", "Presorted Key", "Group Key",
     "Rows Removed by Index Recheck", "Filter", "Rows Removed by Filter", "Conflict Resolution", "Conflict Arbiter Indexes",
 )  # fmt: skip
 

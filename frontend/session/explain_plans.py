@@ -17,6 +17,7 @@ from frontend.sql.plan.physical import (
     HashJoin,
     HashLookup,
     NestedLoop,
+    OneTimeFilter,
     OrderedAggregate,
     PresortedSort,
     VirtualPath,
@@ -90,6 +91,8 @@ class PlanDescriber:
             return inner
         if isinstance(plan, logical.Filter):
             return self._filter(plan)
+        if isinstance(plan, PresortedSort) and plan.presorted == len(plan.keys):
+            return self._node(plan.input)
         if isinstance(plan, logical.With):
             return self._with(plan)
         found = self._describe(plan)
@@ -186,6 +189,9 @@ class PlanDescriber:
     def _describe(self, plan: logical.Plan) -> Node:
         if isinstance(plan, logical.Scan):
             return self._scan(plan)
+        if isinstance(plan, OneTimeFilter):
+            text = self._texts.condition(plan.condition)
+            return {"Node Type": "Result", "One-Time Filter": text, "Plans": self._children(plan.input)}
         if isinstance(plan, HashJoin):
             return self._hash_join(plan)
         if isinstance(plan, HashLookup):
@@ -226,7 +232,9 @@ class PlanDescriber:
             return {"Node Type": "Result"}
         if isinstance(plan, _MODIFICATIONS):
             return self._modification(plan)
-        name = {"Window": "WindowAgg", "Distinct": "Unique"}.get(type(plan).__name__, type(plan).__name__)
+        name = {"Window": "WindowAgg", "PresortedWindow": "WindowAgg", "Distinct": "Unique"}.get(
+            type(plan).__name__, type(plan).__name__
+        )
         return {"Node Type": name, "Plans": self._children(*walk.inputs_of(plan))}
 
     def _children(self, *inputs: logical.Plan) -> list[Node]:

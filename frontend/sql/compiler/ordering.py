@@ -283,7 +283,6 @@ def _with_ties(
 
 PRODUCERS: dict[type, Any] = {
     logical.Sort: produce_sort,
-    PresortedSort: produce_sort,
     logical.Distinct: produce_distinct,
     logical.Limit: produce_limit,
 }

@@ -16,7 +16,17 @@ from typing import TYPE_CHECKING, Any, cast
 
 from frontend.builtin import registry
 from frontend.errors import SqlError, unsupported
-from frontend.sql.compiler import aggregates, joins, modifications, ordering, relations, scans, sets, windows
+from frontend.sql.compiler import (
+    aggregates,
+    joins,
+    modifications,
+    ordered_runs,
+    ordering,
+    relations,
+    scans,
+    sets,
+    windows,
+)
 from frontend.sql.compiler.expressions import Expressions, hashable, is_none, is_plain_equality
 from frontend.sql.compiler.pipeline import Consume, Needed, Pipeline, reference_types
 from frontend.sql.compiler.source import Binding, Function, Module, Scope
@@ -24,7 +34,7 @@ from frontend.sql.executor import operators, values
 from frontend.sql.executor.instruments import Instrument
 from frontend.sql.executor.state import Batch, ExecutionState
 from frontend.sql.plan import logical, walk
-from frontend.sql.plan.physical import AccessPath, HashJoin, HashLookup, NestedLoop
+from frontend.sql.plan.physical import AccessPath, HashJoin, HashLookup, NestedLoop, OneTimeFilter
 from frontend.sql.plan.walk import conjuncts
 from frontend.types.registry import hash_key, type_by_oid
 
@@ -203,6 +213,7 @@ PRODUCERS: dict[type, Producer] = {
     **joins.PRODUCERS,
     **aggregates.PRODUCERS,
     **ordering.PRODUCERS,
+    **ordered_runs.PRODUCERS,
     **sets.PRODUCERS,
     **windows.PRODUCERS,
     **modifications.PRODUCERS,
@@ -211,6 +222,7 @@ PRODUCERS: dict[type, Producer] = {
 
 _PASS_GOAL_ON = (
     logical.Filter, logical.Project, logical.Scan, logical.Limit, logical.LockRows, logical.Distinct, HashJoin, NestedLoop,
+    OneTimeFilter,
 )  # fmt: skip
 """Nodes that tell what they read how many rows are wanted (`Pipeline.row_goal`)."""
 

@@ -14,7 +14,7 @@ from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline, prod
 from frontend.sql.compiler.source import Binding, Scope
 from frontend.sql.executor import operators, spilling, values
 from frontend.sql.plan import logical, walk
-from frontend.sql.plan.physical import VirtualPath
+from frontend.sql.plan.physical import OneTimeFilter, VirtualPath
 from frontend.sql.plan.virtual_relations import Condition, Reading
 from frontend.types.registry import hash_key
 from storage.records import record_class
@@ -49,6 +49,14 @@ def produce_filter(pipe: Pipeline, node: logical.Filter, scope: Scope, needed: N
     if is_on_scan:
         pipe.asked_first = references(node.condition)
     pipe.produce(node.input, scope, needed | references(node.condition), passed)
+
+
+def produce_one_time_filter(
+    pipe: Pipeline, node: OneTimeFilter, scope: Scope, needed: Needed, consume: Consume
+) -> None:
+    """Run the input only if the condition is TRUE."""
+    with pipe.function.block(f"if {pipe.test(node.condition, scope)}:"):
+        pipe.produce(node.input, scope, needed, consume)
 
 
 def produce_project(pipe: Pipeline, node: logical.Project, scope: Scope, needed: Needed, consume: Consume) -> None:
@@ -502,6 +510,7 @@ def produce_lock_rows(pipe: Pipeline, node: logical.LockRows, scope: Scope, need
 
 PRODUCERS: dict[type, Any] = {
     logical.Filter: produce_filter,
+    OneTimeFilter: produce_one_time_filter,
     logical.Project: produce_project,
     logical.OneRow: produce_one_row,
     logical.Values: produce_values,

@@ -15,6 +15,7 @@ from frontend.sql.plan import logical
 
 if TYPE_CHECKING:
     from frontend.context import Context
+    from frontend.sql.executor.state import ExecutionState
     from storage.catalog import Table
 
 Row = Sequence[Any]
@@ -38,6 +39,19 @@ def row_values(
     codes = [compiler.code(expression, scope) for expression in expressions]
     function.finish(f"({', '.join(codes)},)")
     values: Callable[[Row], tuple[Any, ...]] = module.execute(f"expressions of {table.name}")["compute"]
+    return values
+
+
+def start_values(expressions: Sequence[logical.Expression]) -> Callable[[ExecutionState], tuple[Any, ...]]:
+    """Compile expressions without columns or subqueries into a function of an execution's parameters and context."""
+    module = Module(plain=True)
+    function = Function(module, "compute", ["state"], "plain")
+    compiler = Expressions(function, PlanCompiler(module, False))
+    codes = [compiler.code(expression, {}) for expression in expressions]
+    if module.frame:
+        function.preamble.insert(0, f"state.frame = [{', '.join(module.frame)}]")
+    function.finish(f"({', '.join(codes)},)")
+    values: Callable[[ExecutionState], tuple[Any, ...]] = module.execute("probe")["compute"]
     return values
 
 

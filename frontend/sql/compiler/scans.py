@@ -6,15 +6,16 @@ function; a full scan is one loop over `Scan.fetch_rows`. Guarded by tests/front
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from decimal import Decimal
 from typing import Any
 
 from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline, references
 from frontend.sql.compiler.source import Binding, Scope
-from frontend.sql.executor import inverted, operators, ranges, row_hints, spilling
+from frontend.sql.executor import inverted, key_conversions, operators, ranges, row_hints, spilling
 from frontend.sql.executor.stored_numbers import stored_numbers
 from frontend.sql.plan import logical
-from frontend.sql.plan.physical import AccessPath
+from frontend.sql.plan.physical import AccessPath, Bound
 from frontend.types import oids
 from frontend.types.registry import hash_key
 from storage.keys import prefix, successor
@@ -329,6 +330,8 @@ def _each(reader: _Reader, path: AccessPath, scope: Scope) -> None:
         assert path.many_array is not None
         flattened = module.bind(operators.flattened, "flattened")
         items = f"{flattened}({pipe.code(path.many_array, scope)})"
+    if path.convert is not None:
+        items = _converted(pipe, key_conversions.equal_keys, path.convert, items)
     fitting = module.bind(ranges.fitting, "fitting")
     key = module.bind(hash_key(column.type), "hash_key") if hash_key(column.type) is not None else "None"
     item = module.fresh("i")
@@ -456,13 +459,30 @@ def _range(reader: _Reader, path: AccessPath, scope: Scope, names: list[str]) ->
             None if path.high is None else path.high.inclusive,
             path.not_null,
         )
-    low = "None" if path.low is None else pipe.code(path.low.value, scope)
-    high = "None" if path.high is None else pipe.code(path.high.value, scope)
+    low = _bound(pipe, path.low, key_conversions.lowest_key, scope)
+    high = _bound(pipe, path.high, key_conversions.highest_key, scope)
     values = f"({', '.join(names)},)" if names else "()"
+    arguments = [values, low, high]
+    if any(bound is not None and bound.following for bound in (path.low, path.high)):
+        for bound in (path.low, path.high):
+            following = () if bound is None else bound.following
+            arguments.append("(" + "".join([pipe.code(item, scope) + ", " for item in following]) + ")")
     bounds = module.fresh("b")
-    function.line(f"{bounds} = {module.bind(maker, 'key_range')}({values}, {low}, {high})")
+    function.line(f"{bounds} = {module.bind(maker, 'key_range')}({', '.join(arguments)})")
     with function.block(f"if {bounds} is not None:"):
         _walk(reader, path, scope, bounds)
+
+
+def _bound(pipe: Pipeline, bound: Bound | None, pick: Callable[..., Any], scope: Scope) -> str:
+    if bound is None:
+        return "None"
+    code = pipe.code(bound.value, scope)
+    return code if bound.convert is None else _converted(pipe, pick, bound.convert, code)
+
+
+def _converted(pipe: Pipeline, pick: Callable[..., Any], convert: key_conversions.Conversion, code: str) -> str:
+    bind = pipe.module.bind
+    return f"{bind(pick, pick.__name__)}({bind(convert, 'convert')}, {pipe.function.need('context')}, {code})"
 
 
 PRODUCERS: dict[type, Any] = {logical.Scan: produce_scan}

@@ -15,6 +15,7 @@ from hashlib import blake2b
 from struct import Struct
 from typing import Any
 
+from frontend.sql.executor.key_conversions import UNBOUNDED
 from storage.keys import KeyColumn, column_encoder, key_encoder, successor
 
 INTEGER_RANGES: dict[int, tuple[int, int]] = {
@@ -99,10 +100,11 @@ def range_maker(
     low: bool | None,
     high: bool | None,
     not_null: bool,
-) -> Callable[[tuple[Any, ...], Any, Any], Range | None]:
+) -> Callable[..., Range | None]:
     """A function (values of the equalities, low, high) → key range, None where it is empty.
 
-    `low` and `high`: None where there is no such bound, else whether it is inclusive.
+    `low` and `high`: None where there is no such bound, else whether it is inclusive. Two more arguments may extend
+    inclusive bounds with the values of the following columns, which must have the same direction.
     """
     make_base = key_maker(key_prefix, columns[:equal_count])
     if low is None and high is None and not not_null:
@@ -116,11 +118,18 @@ def range_maker(
     column = columns[equal_count]
     encode = column_encoder(column)
     limits = INTEGER_RANGES.get(column.type)
+    following = columns[equal_count + 1 :]
 
-    def bounded_range(values: tuple[Any, ...], low_value: Any, high_value: Any) -> Range | None:
+    def bounded_range(
+        values: tuple[Any, ...],
+        low_value: Any,
+        high_value: Any,
+        low_rest: Sequence[Any] = (),
+        high_rest: Sequence[Any] = (),
+    ) -> Range | None:
         if (low is not None and low_value is None) or (high is not None and high_value is None):
             return None
-        with_low, with_high = low, high
+        with_low, with_high = low, None if high_value is UNBOUNDED else high
         if limits is not None:
             if with_low is not None:
                 if low_value > limits[1]:
@@ -136,21 +145,31 @@ def range_maker(
         start, stop = values_range(base, column)
         if column.descending:
             if with_high is not None:
-                key = base + encode(high_value)
+                key = base + encode(high_value) + (_leading_key(following, high_rest) if high_rest else b"")
                 start = key if with_high else successor(key)
             if with_low is not None:
-                key = base + encode(low_value)
+                key = base + encode(low_value) + (_leading_key(following, low_rest) if low_rest else b"")
                 stop = successor(key) if with_low else key
         else:
             if with_low is not None:
-                key = base + encode(low_value)
+                key = base + encode(low_value) + (_leading_key(following, low_rest) if low_rest else b"")
                 start = key if with_low else successor(key)
             if with_high is not None:
-                key = base + encode(high_value)
+                key = base + encode(high_value) + (_leading_key(following, high_rest) if high_rest else b"")
                 stop = successor(key) if with_high else key
         return (start, stop) if start < stop or not stop else None
 
     return bounded_range
+
+
+def _leading_key(columns: Sequence[KeyColumn], values: Sequence[Any]) -> bytes:
+    """Encode values up to the first one that is NULL or does not fit its column."""
+    key = b""
+    for column, value in zip(columns, values, strict=False):
+        if not fitting((value,), column.type, id):
+            break
+        key += column_encoder(column)(value)
+    return key
 
 
 def prefix_range_maker(

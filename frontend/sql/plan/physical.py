@@ -9,11 +9,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Literal
 
-from frontend.sql.plan.logical import Aggregate, Expression, Plan, Scan, Sort
+from frontend.sql.plan.logical import Aggregate, Expression, Plan, Scan, Sort, Window
 
 if TYPE_CHECKING:
     from dataclasses import dataclass
 
+    from frontend.sql.executor.key_conversions import Conversion
     from storage.catalog import Index
     from storage.keys import KeyColumn
 else:
@@ -22,10 +23,17 @@ else:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Bound:
-    """One side of a range over a key column: `value` is compared with the column's own type."""
+    """One side of a range over a key column: `value` is compared with the column's own type.
+
+    Attributes:
+        convert: turns the value into one of that type first (`executor.key_conversions`).
+        following: values of the next key columns, from a row comparison.
+    """
 
     value: Expression
     inclusive: bool
+    convert: Conversion | None = None
+    following: tuple[Expression, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,7 +55,8 @@ class AccessPath:
         equals: values for the leading key columns. An entry None means IS NULL. Values may refer to columns of an outer
             node: the path of an index nested loop.
         many: for the position after `equals`: an InList's items or one array expression; each is looked up in turn.
-        low, high: range over the position after `equals`.
+        convert: turns each of these into the keys that may equal it.
+        low, high: range over the position after `equals` and the list.
         prefix: LIKE 'abc%' over the position after `equals`: the constant prefix.
         reverse: walk from the end.
         conditions: the conditions that the path implies, for EXPLAIN.
@@ -64,6 +73,7 @@ class AccessPath:
     equals: tuple[Expression | None, ...] = ()
     many: tuple[Expression, ...] | None = None
     many_array: Expression | None = None
+    convert: Conversion | None = None
     low: Bound | None = None
     high: Bound | None = None
     not_null: bool = False
@@ -83,7 +93,8 @@ class AccessPath:
         found.extend(self.many or ())
         if self.many_array is not None:
             found.append(self.many_array)
-        found.extend([bound.value for bound in (self.low, self.high) if bound is not None])
+        for bound in filter(None, (self.low, self.high)):
+            found.extend((bound.value, *bound.following))
         found.extend([item.operand for item in self.search])
         for arm in self.arms:
             found.extend(arm.expressions)
@@ -206,3 +217,18 @@ class PresortedSort(Sort):
     """The sort under a LIMIT of rows that come in the order of the first `presorted` keys: it need not see all of them."""
 
     presorted: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PresortedWindow(Window):
+    """A window whose input is ordered by the partition keys at the places `presorted`; its rows keep that order."""
+
+    presorted: tuple[int, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OneTimeFilter(Plan):
+    """All rows of the input if a condition without columns is TRUE; otherwise the input does not run."""
+
+    input: Plan
+    condition: Expression

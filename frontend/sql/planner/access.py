@@ -18,19 +18,24 @@ from frontend.context import plain_context
 from frontend.errors import SqlError
 from frontend.sql.compiler.expressions import hashable
 from frontend.sql.executor.inverted import operator_class
+from frontend.sql.executor.key_conversions import BETWEEN_TYPES, OF_PATTERNS, Conversion
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.physical import AccessPath, Bound, ColumnCondition, InvertedCondition, VirtualPath
 from frontend.sql.plan.walk import conjuncts
+from frontend.sql.planner.probes import Probes
 from frontend.types import oids
 from storage.catalog import Catalog, Index, Table
 from storage.keys import KeyColumn, is_indexable
+from storage.optimizations import ENABLED
 
 RANGE_SHARE = 1 / 3
 BOTH_SHARE = 0.02
 PREFIX_SHARE = 0.02
 SEARCH_SHARE = 0.01
 ARMS_MAX = 16
-"""Of an OR: each has code of its own in the plan."""
+"""Of an OR: each has code of its own in the plan. A large table is worth one more for each `ROWS_PER_ARM` rows."""
+LARGE_ARMS_MAX = 200
+ROWS_PER_ARM = 100
 LIST_LENGTH = 10.0  # of an array that is not known yet
 DISTINCT_DEFAULT = 200.0
 ROW_COST = 0.5
@@ -41,10 +46,13 @@ _FLIPPED = {"=": "=", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
 _INTEGERS = frozenset([oids.INT2, oids.INT4, oids.INT8])
 _INTEGER_WIDTHS = {oids.INT2: 2, oids.INT4: 4, oids.INT8: 8}
 _STRINGS = frozenset([oids.TEXT, oids.VARCHAR])
+_FAMILIES = (_INTEGERS, _STRINGS | {oids.NAME}, frozenset([oids.FLOAT4, oids.FLOAT8]))
 
 
 class Shares(Protocol):
     """What share of a table's rows conditions leave, and which ways into it there are."""
+
+    probes: Probes
 
     def shapes(self, scan: logical.Scan, *, inverted: bool = False) -> Sequence[KeyShape]:
         """As the function `shapes`."""
@@ -52,10 +60,34 @@ class Shares(Protocol):
     def equal(self, key: logical.Expression, value: logical.Expression | None) -> float:
         """Where `key` has one value; `value` None: where it is NULL."""
 
+    def among(self, key: logical.Expression, values: tuple[logical.Expression, ...]) -> float:
+        """Where `key` has one of the values."""
+
+    def in_array(self, key: logical.Expression, array: logical.Expression) -> float:
+        """Where `key` equals an element of the array."""
+
     def between(
-        self, key: logical.Expression, low: logical.Expression | None, high: logical.Expression | None
+        self,
+        key: logical.Expression,
+        low: logical.Expression | None,
+        high: logical.Expression | None,
+        *,
+        is_indexed: bool = False,
     ) -> float:
         """Where `key` is in a range; None: no bound on that side."""
+
+    def tightest(
+        self, key: logical.Expression, bounds: Sequence[logical.Expression], *, is_upper: bool
+    ) -> logical.Expression:
+        """Return the bound that leaves the fewest rows."""
+
+    def with_prefix(
+        self, key: logical.Expression, pattern: logical.Expression, convert: Conversion, default: float
+    ) -> float:
+        """Where `key` starts with the fixed prefix of a pattern."""
+
+    def share(self, condition: logical.Expression | None) -> float:
+        """Where the condition is TRUE."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -239,23 +271,34 @@ def _expression_binder(table: Table, catalog: Catalog) -> Callable[[str, Any], l
 class _Match:
     """What one condition says about one key column."""
 
-    kind: str  # = < <= > >= in any null notnull like
+    kind: str  # = < <= > >= in any null notnull like pattern
     value: logical.Expression | None
     condition: logical.Expression
     items: tuple[logical.Expression, ...] = ()
     prefix: str = ""
     exact: bool = True
+    convert: Conversion | None = None
+    following: tuple[tuple[logical.Expression, logical.Expression], ...] = ()  # (column, value) of a row comparison
 
 
-def _comparable(key_type: int, value_type: int) -> bool:
-    if key_type == value_type:
-        return True
-    if key_type in _INTEGERS and value_type in _INTEGERS:
-        return True
-    return key_type in _STRINGS and value_type in _STRINGS
+def comparable(key_type: int, value_type: int) -> bool:
+    """Check whether a value can be encoded and compared as a key of the other type without a conversion."""
+    return key_type == value_type or any(key_type in types and value_type in types for types in _FAMILIES)
 
 
-def _independent(expression: logical.Expression, own: frozenset[int]) -> bool:
+def _typed(match: _Match, key: logical.Expression, value_type: int) -> _Match | None:
+    """Return the match of a comparison with values of a type, with the conversion that it needs; None without one."""
+    if comparable(key.type, value_type):
+        return match
+    convert = BETWEEN_TYPES.get((key.type, value_type))
+    if convert is None or not ENABLED.converted_keys:
+        return None
+    if match.kind == "=" and match.value is not None:
+        match = _Match("in", None, match.condition, items=(match.value,))
+    return replace(match, kind={"<": "<=", ">": ">="}.get(match.kind, match.kind), exact=False, convert=convert)
+
+
+def _independent(expression: object, own: frozenset[int]) -> bool:
     """Whether a value can be computed before the scan: no columns of the scan, nothing volatile, no subquery of its own rows."""
     for item in walk.walk(expression):
         if isinstance(item, logical.ColumnRef) and item.id in own:
@@ -274,37 +317,43 @@ def _match(condition: logical.Expression, key: logical.Expression, own: frozense
     if isinstance(condition, logical.InList) and not condition.negated:
         if stripped(condition.operand) != key or not _plain_comparison(condition.comparison):
             return None
-        if not all(_independent(item, own) and _comparable(key.type, item.type) for item in condition.items):
+        kind = condition.items[0].type
+        if not all(_independent(item, own) and comparable(kind, item.type) for item in condition.items):
             return None
-        return _Match("in", None, condition, items=condition.items)
+        return _typed(_Match("in", None, condition, items=condition.items), key, kind)
     if isinstance(condition, logical.Quantified) and not condition.all:
         if stripped(condition.operand) != key or not _plain_comparison(condition.comparison):
             return None
         assert isinstance(condition.comparison, logical.Call)
-        if not _independent(condition.array, own) or not _comparable(key.type, condition.comparison.arguments[1].type):
+        if not _independent(condition.array, own):
             return None
-        return _Match("any", condition.array, condition)
+        return _typed(_Match("any", condition.array, condition), key, condition.comparison.arguments[1].type)
     if isinstance(condition, logical.RowComparison):
         return _match_row(condition, key, own)
     if isinstance(condition, logical.NullTest) and not condition.row and stripped(condition.operand) == key:
         return _Match("notnull" if condition.negated else "null", None, condition)
     if condition == key and key.type == oids.BOOL:
         return _Match("=", logical.Constant(type=oids.BOOL, value=True), condition)
+    if isinstance(condition, logical.BooleanTest) and condition.operand == key and not condition.negated:
+        if condition.test == "unknown":
+            return _Match("null", None, condition)
+        return _Match("=", logical.Constant(type=oids.BOOL, value=condition.test == "true"), condition)
     if isinstance(condition, logical.Not) and condition.operand == key:
         return _Match("=", logical.Constant(type=oids.BOOL, value=False), condition)
     return None
 
 
 def _match_row(condition: logical.RowComparison, key: logical.Expression, own: frozenset[int]) -> _Match | None:
-    """(a, b) > (x, y), as keyset pages ask it, begins at a = x."""
-    operator, column, value = condition.operator[0] + "=", condition.left[0], condition.right[0]
-    if stripped(value) == key:
-        operator, column, value = _FLIPPED[operator], value, column
-    if stripped(column) != key or not _independent(value, own):
+    """(a, b) > (x, y), as keyset pages ask it, begins at a = x, or at (x, y) where b is the next key column."""
+    operator, columns, values = condition.operator[0] + "=", condition.left, condition.right
+    if stripped(values[0]) == key:
+        operator, columns, values = _FLIPPED[operator], values, columns
+    if stripped(columns[0]) != key or not _independent(values[0], own) or not hashable(key.type):
         return None
-    if not _comparable(key.type, value.type) or not hashable(key.type):
-        return None
-    return _Match(operator, value, condition, exact=False)
+    following: tuple[tuple[logical.Expression, logical.Expression], ...] = ()
+    if ENABLED.compound_bounds and comparable(key.type, values[0].type) and _independent(values, own):
+        following = tuple(zip(columns[1:], values[1:], strict=True))
+    return _typed(_Match(operator, values[0], condition, exact=False, following=following), key, values[0].type)
 
 
 def _plain_comparison(comparison: logical.Expression) -> bool:
@@ -321,7 +370,13 @@ def _match_call(condition: logical.Call, key: logical.Expression, own: frozenset
     left, right = condition.arguments
     operator = condition.operator
     if operator == "~~" and stripped(left) == key and isinstance(right, logical.Constant) and right.value is not None:
-        return _match_like(condition, key, right.value)
+        if "\\" not in right.value or not ENABLED.converted_keys:
+            return _match_like(condition, key, right.value)
+    if condition.signature.startswith("starts_with("):
+        operator = "^@"
+    if operator in OF_PATTERNS and ENABLED.converted_keys and key.type in _STRINGS and right.type == oids.TEXT:
+        if stripped(left) == key and _independent(right, own):
+            return _Match("pattern", right, condition, exact=False, convert=OF_PATTERNS[operator])
     if operator not in _FLIPPED:
         return None
     if stripped(left) == key and _independent(right, own):
@@ -330,9 +385,7 @@ def _match_call(condition: logical.Call, key: logical.Expression, own: frozenset
         value, operator = left, _FLIPPED[operator]
     else:
         return None
-    if not _comparable(key.type, value.type) or not hashable(key.type):
-        return None
-    return _Match(operator, value, condition)
+    return _typed(_Match(operator, value, condition), key, value.type) if hashable(key.type) else None
 
 
 def _match_like(condition: logical.Call, key: logical.Expression, pattern: str) -> _Match | None:
@@ -359,13 +412,13 @@ def candidates(
     own = walk.produced_columns(scan)
     found = []
     for shape in shares.shapes(scan):
-        if not all(part in conditions for part in shape.predicate):
+        if not has_all_rows(shape, conditions, own, shares):
             continue
         candidate = _line_up(shape, conditions, own, table_rows, shares)
         if candidate is not None:
             found.append(candidate)
     for shape in shares.shapes(scan, inverted=True):
-        if all(part in conditions for part in shape.predicate):
+        if has_all_rows(shape, conditions, own, shares):
             candidate = _search(shape, conditions, own, table_rows)
             if candidate is not None:
                 found.append(candidate)
@@ -375,6 +428,51 @@ def candidates(
             if candidate is not None:
                 found.append(candidate)
     return found
+
+
+def has_all_rows(
+    shape: KeyShape, conditions: Sequence[logical.Expression], own: frozenset[int], shares: Shares
+) -> bool:
+    """Check whether the conditions imply the predicate of a partial index."""
+    return all(_is_implied(part, conditions, own, shares.probes) for part in shape.predicate)
+
+
+def _is_implied(
+    part: logical.Expression, conditions: Sequence[logical.Expression], own: frozenset[int], probes: Probes
+) -> bool:
+    if part in conditions:
+        return True
+    if not ENABLED.implied_predicates:
+        return False
+    if isinstance(part, logical.BooleanOperation):
+        implied = [_is_implied(item, conditions, own, probes) for item in part.arguments]
+        return any(implied) if part.operator == "or" else all(implied)
+    if isinstance(part, logical.NullTest) and part.negated and not part.row:
+        matches = [_match(condition, stripped(part.operand), own) for condition in conditions]
+        return any(match is not None and match.kind != "null" for match in matches)
+    if isinstance(part, logical.InList):
+        operand, direction = part.operand, "="
+    elif isinstance(part, logical.Call) and part.operator in (*_FLIPPED, "<>") and len(part.arguments) == 2:
+        operand, direction = part.arguments[0], "=" if part.operator == "<>" else part.operator[0]
+    else:
+        return False
+    # `x = v` implies `x op c` if `v op c`, and `x >= v` implies `x > c` if `v > c`.
+    key = stripped(operand)
+    for condition in conditions:
+        match = _match(condition, key, own)
+        if match is None or not match.exact or not (match.kind in ("=", "in") or match.kind[0] == direction):
+            continue
+        values = match.items if match.value is None else (match.value,)
+        if len(values) <= ARMS_MAX and all(comparable(operand.type, value.type) for value in values):
+            tests = [
+                replace(part, operand=value)
+                if isinstance(part, logical.InList)
+                else replace(part, arguments=(value, part.arguments[1]))
+                for value in values
+            ]
+            if probes.is_true(conjunction(tests) or part):
+                return True
+    return False
 
 
 def _is_or(condition: logical.Expression) -> bool:
@@ -396,7 +494,7 @@ def _either(
 ) -> Candidate | None:
     """A path for each arm of an OR, if all have one."""
     arms = _arms(condition)
-    if len(arms) > ARMS_MAX:
+    if len(arms) > min(ARMS_MAX + table_rows / ROWS_PER_ARM, LARGE_ARMS_MAX):
         return None
     others = [other for other in conditions if not _is_or(other)]
     paths = []
@@ -436,7 +534,7 @@ def _search(
             operator = condition.operator
             if stripped(left) != expression:
                 left, right, operator = right, left, _COMMUTED.get(operator, "")
-            if operator == "=" and not _comparable(expression.type, right.type):
+            if operator == "=" and not comparable(expression.type, right.type):
                 continue
             if operator in known and stripped(left) == expression and _independent(right, own):
                 found.append(InvertedCondition(part=part, operator=operator, operand=right))
@@ -456,7 +554,7 @@ def _line_up(
     shares: Shares,
 ) -> Candidate | None:
     equals: list[logical.Expression | None] = []
-    answered: list[logical.Expression] = list(shape.predicate)
+    answered = [condition for condition in conditions if condition in shape.predicate]
     used: list[logical.Expression] = []
     share = 1.0
     path = AccessPath(index=shape.index, key=shape.columns)
@@ -481,14 +579,26 @@ def _line_up(
             share *= shares.equal(key, None)
             only_values = False
             continue
-        path, end, listed = _end(path, position, key, matches, answered, used, shares)
+        many = next((match for match in matches if match.kind in ("in", "any")), None)
+        if many is not None:
+            answered += [many.condition] * many.exact
+            used.append(many.condition)
+            path = replace(path, many=many.items or None, many_array=many.value, convert=many.convert)
+            listed = float(len(many.items)) or LIST_LENGTH
+            share *= shares.among(key, many.items) if many.value is None else shares.in_array(key, many.value)
+            position += 1
+            key = shape.expressions[position] if position < len(shape.expressions) else None
+            if key is None or not ENABLED.compound_bounds:
+                break
+            matches = [match for condition in conditions if (match := _match(condition, key, own)) is not None]
+        path, end = _end(path, shape, position, matches, answered, used, shares)
         share *= end
         break
     path = replace(path, equals=tuple(equals), conditions=tuple(used))
-    if path.full:
-        if not shape.predicate:
-            return None
-        share = 0.3
+    if path.full and not shape.predicate:
+        return None
+    if shape.predicate:
+        share *= shares.share(conjunction([part for part in shape.predicate if part not in used]))
     count = len(equals) + (path.many is not None or path.many_array is not None)
     complete = shape.unique and count == len(shape.columns) and path.low is None and path.high is None
     complete = complete and (only_values or not shape.nulls_distinct) and path.prefix is None
@@ -500,51 +610,70 @@ def _line_up(
 
 def _end(
     path: AccessPath,
+    shape: KeyShape,
     position: int,
-    key: logical.Expression,
     matches: list[_Match],
     answered: list[logical.Expression],
     used: list[logical.Expression],
     shares: Shares,
-) -> tuple[AccessPath, float, float]:
-    """What comes after the equalities: a list, a prefix, or a range. (path, its share of the rows, how many look-ups)"""
-    many = next((match for match in matches if match.kind in ("in", "any")), None)
-    if many is not None:
-        answered.append(many.condition)
-        used.append(many.condition)
-        count = float(len(many.items)) if many.kind == "in" else LIST_LENGTH
-        if many.kind == "in":
-            path = replace(path, many=many.items)
-        else:
-            path = replace(path, many_array=many.value)
-        sample = many.items[0] if many.items else many.value
-        assert sample is not None
-        return path, min(shares.equal(key, sample) * count, 1.0), count
-    like = next((match for match in matches if match.kind == "like"), None)
-    if like is not None:
-        used.append(like.condition)
-        if like.exact:
-            answered.append(like.condition)
-        return replace(path, prefix=like.prefix), PREFIX_SHARE, 1.0
-    low = next((match for match in matches if match.kind in (">", ">=")), None)
-    high = next((match for match in matches if match.kind in ("<", "<=")), None)
-    if low is not None and low.value is not None:
-        path = replace(path, low=Bound(value=low.value, inclusive=low.kind == ">="))
-        answered += [low.condition] * low.exact
-        used.append(low.condition)
-    if high is not None and high.value is not None:
-        path = replace(path, high=Bound(value=high.value, inclusive=high.kind == "<="))
-        answered += [high.condition] * high.exact
-        used.append(high.condition)
+) -> tuple[AccessPath, float]:
+    """Add what comes after the equalities and the list: a prefix or a range. Return the path and its share of the rows."""
+    key = shape.expressions[position]
+    assert key is not None
+
+    def take(match: _Match) -> None:
+        answered.extend([match.condition] * match.exact)
+        used.append(match.condition)
+
+    for match in matches:
+        if match.kind == "=" and match.value is not None:  # after a list
+            take(match)
+            both = Bound(value=match.value, inclusive=True)
+            return replace(path, low=both, high=both), shares.equal(key, match.value)
+        if match.kind == "like":
+            take(match)
+            prefix = logical.Constant(type=oids.TEXT, value=match.prefix)
+            return replace(path, prefix=match.prefix), shares.with_prefix(key, prefix, OF_PATTERNS["^@"], PREFIX_SHARE)
+    ends: list[Bound | None] = []
+    for kinds in ((">", ">="), ("<", "<=")):
+        found = [(match.value, match) for match in matches if match.kind in kinds and match.value is not None]
+        if not found:
+            ends.append(None)
+            continue
+        value = shares.tightest(key, [value for value, _ in found], is_upper=bool(ends))
+        match = next(match for _, match in found if match.value is value)
+        take(match)
+        following = _following(match, shape, position)
+        ends.append(Bound(value=value, inclusive=match.kind == kinds[1], convert=match.convert, following=following))
+    low, high = ends
     if low is not None or high is not None:
-        bounds = [None if match is None else match.value for match in (low, high)]
-        return path, shares.between(key, *bounds), 1.0
+        values = [None if end is None else end.value for end in ends]
+        return replace(path, low=low, high=high), shares.between(key, *values, is_indexed=True)
+    for match in matches:
+        if match.kind == "pattern" and match.value is not None and match.convert is not None:
+            # Without a prefix the range is the whole index.
+            share = shares.with_prefix(key, match.value, match.convert, 1.0)
+            if share < 1.0:
+                take(match)
+                both = Bound(value=match.value, inclusive=True, convert=match.convert)
+                return replace(path, low=both, high=both), share
     present = next((match for match in matches if match.kind == "notnull"), None)
     if present is not None and path.key[position].nullable:
-        answered.append(present.condition)
-        used.append(present.condition)
-        return replace(path, not_null=True), 1.0, 1.0
-    return path, 1.0, 1.0
+        take(present)
+        return replace(path, not_null=True), 1.0 - shares.equal(key, None)
+    return path, 1.0
+
+
+def _following(match: _Match, shape: KeyShape, position: int) -> tuple[logical.Expression, ...]:
+    """Return the further values of a row comparison, as far as the index has their columns next and in one direction."""
+    values = []
+    rest = zip(match.following, shape.expressions[position + 1 :], shape.columns[position + 1 :], strict=False)
+    for (column, value), key, form in rest:
+        is_next = stripped(column) == key and form.descending == shape.columns[position].descending
+        if not is_next or not comparable(form.type, value.type) or not hashable(form.type):
+            break
+        values.append(value)
+    return tuple(values)
 
 
 # ── virtual relations ───────────────────────────────────────────────────────────────────────────────────────────────
@@ -576,7 +705,7 @@ def virtual_path(scan: logical.VirtualScan, conditions: Sequence[logical.Express
         key = logical.ColumnRef(type=column.type, typmod=column.typmod, id=column.id)
         for condition in conditions:
             match = _match(condition, key, own)
-            if match is None or match.kind not in (*_FLIPPED, "in", "any"):
+            if match is None or match.convert is not None or match.kind not in (*_FLIPPED, "in", "any"):
                 continue
             items = match.items if match.value is None else (match.value,)
             is_array = match.kind == "any"

@@ -32,6 +32,12 @@ VALUE_BYTES_MAX = 1000
 _COMMON_RATIO = 1.25
 """How much more common than the average value one must be to be kept."""
 
+_SKEWED_SHARE_MIN = 0.02
+"""Rarer values are all found by an index, and how often a sample has them is mostly chance."""
+
+_BIN_SHARE_MIN = 0.05
+"""Of one bin, for a range in which the sample has nothing: the table may have rows there all the same."""
+
 _UNIQUE_SHARE = 0.1
 """A column with more different values than this share of the rows gets more of them as the table grows."""
 
@@ -203,9 +209,20 @@ class KnownColumn:
     Attributes:
         distinct: how many different values there are.
         nulls: the share of rows in which it is NULL.
+        is_skewed: some values are so much more common than others that they need another plan.
     """
 
-    __slots__ = ("_bounds", "_common", "_hashing", "_order", "_ordered_common", "_rest", "distinct", "nulls")
+    __slots__ = (
+        "_bounds",
+        "_common",
+        "_hashing",
+        "_order",
+        "_ordered_common",
+        "_rest",
+        "distinct",
+        "is_skewed",
+        "nulls",
+    )
 
     def __init__(self, column: Column, statistics: ColumnStatistics, rows: float) -> None:
         self.nulls = statistics.nulls
@@ -221,6 +238,8 @@ class KnownColumn:
         ]
         self._rest = max(1.0 - self.nulls - sum(statistics.frequencies), 0.0)
         self._bounds = [order(value) for value in bounds]
+        most = max(statistics.frequencies, default=0.0)
+        self.is_skewed = most > _SKEWED_SHARE_MIN
 
     def equal(self, value: object) -> float:
         """The share of rows that have this value."""
@@ -246,10 +265,18 @@ class KnownColumn:
             ]
         )
         if len(self._bounds) > 1:
-            begin = 0 if from_key is None else bisect_left(self._bounds, from_key)
-            end = len(self._bounds) if to_key is None else bisect_right(self._bounds, to_key)
-            share += self._rest * max(end - begin, 0.5) / len(self._bounds)
+            bins = len(self._bounds) - 1
+            begin = 0.0 if from_key is None else self._position(from_key, bisect_left(self._bounds, from_key))
+            end = bins if to_key is None else self._position(to_key, bisect_right(self._bounds, to_key))
+            share += self._rest * max(end - begin, _BIN_SHARE_MIN) / bins
         return min(max(share, 1e-6), 1.0)
+
+    def _position(self, key: Any, place: int) -> float:
+        """Return how many bins of the histogram lie below a key that sorts before the bound at `place`."""
+        if not 0 < place < len(self._bounds):
+            return float(max(place - 1, 0))
+        below, above = self._bounds[place - 1 : place + 1]
+        return place - 1 + ((key - below) / (above - below) if type(key) is int and above > below else 0.5)
 
 
 def _itself(value: Any) -> Any:

@@ -11,7 +11,7 @@ plan(statement, catalog, statistics)
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -19,7 +19,15 @@ from frontend.sql.compiler.expressions import is_plain_equality
 from frontend.sql.compiler.pipeline import produced, references
 from frontend.sql.executor.stored_numbers import VALUES_MAX
 from frontend.sql.plan import logical, walk
-from frontend.sql.plan.physical import AccessPath, HashLookup, NestedLoop, OrderedAggregate, PresortedSort, VirtualPath
+from frontend.sql.plan.physical import (
+    AccessPath,
+    HashLookup,
+    NestedLoop,
+    OrderedAggregate,
+    PresortedSort,
+    PresortedWindow,
+    VirtualPath,
+)
 from frontend.sql.plan.walk import conjuncts
 from frontend.sql.planner.access import (
     ENTRY_COST,
@@ -28,30 +36,52 @@ from frontend.sql.planner.access import (
     candidates,
     conjunction,
     filtered,
+    has_all_rows,
     ordered_path,
     virtual_key,
     virtual_path,
 )
-from frontend.sql.planner.estimates import RECURSION, reference_to, wanted_rows
+from frontend.sql.planner.estimates import RECURSION, SMALL_ROWS, reference_to
 from frontend.sql.planner.joins import JoinPlanner, Wish, equalities, is_single, taken_apart, usable
+from frontend.sql.planner.limits import first_rows, row_count, up_to_rank
+from frontend.sql.planner.one_time_filters import with_one_time_filters
+from frontend.sql.planner.probes import Probes, is_known_at_start
 from frontend.sql.planner.rewrite import push, rewrite
+from frontend.sql.planner.specialization import fold_optional_filters, match_index_expressions
 from frontend.sql.planner.statistics import NoStatistics, TableStatistics
 from frontend.types import oids
 from storage.catalog import Catalog
+from storage.optimizations import ENABLED
 
-SMALL_ROWS = 1000.0
 GROUP_KEYS_TRIED = 2
+EXTREMES_MAX = 8
+REPLANNED_MAX = 16  # subplans of one statement; nested joins would have exponentially many
+
+_EXTREMES = {"min": False, "bool_and": False, "every": False, "max": True, "bool_or": True}
+"""Aggregates that are the first value in an order, and whether that order descends."""
 
 
 def plan(
-    statement: logical.BoundStatement, catalog: Catalog | None, statistics: TableStatistics | None = None
+    statement: logical.BoundStatement,
+    catalog: Catalog | None,
+    statistics: TableStatistics | None = None,
+    probes: Probes | None = None,
 ) -> logical.BoundStatement:
-    """The statement with a physical plan. `catalog` None: only primary keys are known."""
-    planner = Planner(catalog, statistics or NoStatistics())
-    rewritten = rewrite(statement.plan)
+    """The statement with a physical plan. `catalog` None: only primary keys are known.
+
+    Args:
+        probes: gives what is known about values, and records what else the planner would like to know.
+    """
+    planner = Planner(catalog, statistics or NoStatistics(), probes)
+    rewritten = statement.plan
+    if probes is not None and statement.parameters:
+        rewritten = fold_optional_filters(rewritten, probes)
+    rewritten = rewrite(rewritten)
     planner.learn(rewritten)
+    if probes is not None:
+        rewritten = match_index_expressions(rewritten, planner.index_expressions(), probes)
     physical = planner.physical(rewritten)
-    return replace(statement, plan=physical, cost=planner.cost(physical).total)
+    return replace(statement, plan=planner.finished(physical), cost=planner.cost(physical).total)
 
 
 def _hashed_exists(exists: logical.Exists) -> logical.Expression:
@@ -126,10 +156,11 @@ def _is_present(expression: logical.Expression) -> logical.NullTest:
 class Planner(JoinPlanner):
     """Plans one statement."""
 
-    def __init__(self, catalog: Catalog | None, statistics: TableStatistics) -> None:
-        super().__init__(catalog, statistics)
+    def __init__(self, catalog: Catalog | None, statistics: TableStatistics, probes: Probes | None = None) -> None:
+        super().__init__(catalog, statistics, probes)
         self._planned: dict[tuple[int, bool], tuple[logical.Plan, logical.Plan]] = {}
         self._may_look_up = True
+        self._replanned = 0
 
     # ── the walk ───────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -140,6 +171,27 @@ class Planner(JoinPlanner):
         if known is None:
             known = self._planned[key] = self._plan(node), node
         return known[0]
+
+    def finished(self, node: logical.Plan) -> logical.Plan:
+        """Return the physical plan of a statement or subquery with the last touches, which no choice depends on."""
+        return with_one_time_filters(node) if self.has_one_time_filter and ENABLED.one_time_filters else node
+
+    def index_expressions(self) -> Iterator[logical.Expression]:
+        """Yield the key expressions and predicates of the indexes of all scanned tables."""
+        for scan in self.scans:
+            for shape in (*self.shapes(scan), *self.shapes(scan, inverted=True)) if scan.table.indexes else ():
+                yield from filter(None, shape.expressions)
+                yield from shape.predicate
+
+    def for_each_row(self, node: logical.Plan, conditions: list[logical.Expression]) -> logical.Plan | None:
+        """Plan a node under conditions with outer columns, by indexes only; None if that was tried too often."""
+        self._replanned += 1
+        if self._replanned > REPLANNED_MAX:
+            return None
+        before, self._may_look_up = self._may_look_up, False
+        planned = self.physical(push(node, conditions))
+        self._may_look_up = before
+        return planned
 
     def _plan(self, node: logical.Plan) -> logical.Plan:
         if isinstance(node, logical.Scan):
@@ -160,12 +212,13 @@ class Planner(JoinPlanner):
             return self._with(node)
         return self._others(node)
 
-    def _others(self, node: logical.Plan) -> logical.Plan:
+    def _others(self, node: logical.Plan, source: logical.Plan | None = None) -> logical.Plan:
+        """Plan the inputs and expressions of a node; `source` is its only input where that is planned already."""
         changes: dict[str, Any] = {}
         for name in walk.child_fields(type(node)):
             value = getattr(node, name)
             if isinstance(value, logical.Plan):
-                changes[name] = self.physical(value)
+                changes[name] = source or self.physical(value)
             else:
                 new = self.expressions(value)
                 if new is not value:
@@ -180,7 +233,7 @@ class Planner(JoinPlanner):
                 return None
             if isinstance(expression, logical.Exists) and (member := self._as_membership(expression)) is not None:
                 return member
-            changes: dict[str, Any] = {"plan": self.physical(expression.plan)}
+            changes: dict[str, Any] = {"plan": self.finished(self.physical(expression.plan))}
             if isinstance(expression, logical.QuantifiedSubquery):
                 changes["operands"] = self.expressions(expression.operands)
             return replace(expression, **changes)
@@ -211,7 +264,16 @@ class Planner(JoinPlanner):
             return self._virtual_scan(node.input, conditions)
         if isinstance(node.input, logical.Join):
             return self.join_tree(node.input, conditions)
-        return filtered(self.physical(node.input), self.expressions(tuple(conditions)))
+        source = self.physical(node.input)
+        cut = up_to_rank(node.input, conditions) if ENABLED.limit_pushdown else None
+        if cut is not None and not walk.is_volatile(node):
+            source = self._cheapest([source, self.physical(cut)], None)
+        return filtered(source, self.expressions(tuple(conditions)))
+
+    def _cheapest(self, plans: Sequence[logical.Plan], wanted: float | None) -> logical.Plan:
+        """Return the plan that costs least up to `wanted` rows (None: all); the first one of equals."""
+        part = 1.0 if wanted is None else min(wanted / max(self.rows(plans[0]), 1.0), 1.0)
+        return min(plans, key=lambda plan: self.cost(plan).partial(part))
 
     # ── scans ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -289,7 +351,9 @@ class Planner(JoinPlanner):
         for name in ("low", "high"):
             bound = getattr(path, name)
             if bound is not None:
-                changes[name] = replace(bound, value=self.expressions(bound.value))
+                changes[name] = replace(
+                    bound, value=self.expressions(bound.value), following=self.expressions(bound.following)
+                )
         return replace(path, **changes)
 
     def _best(self, scan: logical.Scan, conditions: Sequence[logical.Expression]) -> Candidate | None:
@@ -334,17 +398,42 @@ class Planner(JoinPlanner):
             inner = replace(node, columns=source.input.columns, input=source.input)
             return replace(source, input=self._limit(inner), expressions=self.expressions(source.expressions))
         count, offset = self.expressions(node.count), self.expressions(node.offset)
-        wanted = wanted_rows(node)
-        if isinstance(source, logical.Sort):
-            if node.with_ties:
-                planned: logical.Plan = replace(
-                    source, input=self.physical(source.input), keys=self.expressions(source.keys)
-                )
-            else:
-                planned = self._sort(source, wanted)
-        else:
+        wanted = self.wanted_rows(node)
+        if not isinstance(source, logical.Sort):
             planned = self._partly(source, wanted)
-        return replace(node, input=planned, count=count, offset=offset)
+        elif not node.with_ties:
+            planned = self._sort(source, wanted)
+        else:
+            planned = self._sort(source, wanted) if ENABLED.limit_pushdown else self._others(source)
+            keys = self.expressions(source.keys)
+            if not isinstance(planned, logical.Sort) or planned.keys != keys:  # the limit finds its ties by these
+                planned = PresortedSort(columns=source.columns, input=planned, keys=keys, presorted=len(keys))
+        plans: list[logical.Plan] = [replace(node, input=planned, count=count, offset=offset)]
+        cut = self._cut(node)
+        if cut is not None:
+            plans.append(replace(node, input=cut, count=count, offset=offset))
+        return self._cheapest(plans, None)
+
+    def _cut(self, node: logical.Limit) -> logical.Plan | None:
+        """Plan the input of a LIMIT with that limit repeated further down (`limits`); None where it cannot be."""
+        if node.count is None or node.with_ties or not ENABLED.limit_pushdown:
+            return None
+        source = node.input
+        count = node.count if node.offset is None else row_count([node.count, node.offset])
+        if count is None or not is_known_at_start(count):
+            return None
+        if isinstance(source, logical.Sort):
+            inner = first_rows(source.input, source.keys, count)
+            cut = None if inner is None else replace(source, input=inner)
+            return None if cut is None or walk.is_volatile(source) else self._others(cut)
+        inner = first_rows(source, (), count)
+        return None if inner is None or walk.is_volatile(source) else self.physical(inner)
+
+    def _rows_for(self, node: logical.Plan, source: logical.Plan, wanted: float | None) -> float | None:
+        """Estimate how many rows of its input a node needs to produce `wanted` rows."""
+        if wanted is None:
+            return None
+        return wanted * self.rows(self.physical(source)) / max(self.rows(self.physical(node)), 1.0)
 
     def _partly(self, source: logical.Plan, wanted: float | None) -> logical.Plan:
         """The physical plan of what is read up to so many rows."""
@@ -357,12 +446,30 @@ class Planner(JoinPlanner):
         whole = self.physical(source)
         if wanted is None:
             return whole
-        part = min(wanted / max(self.rows(whole), 1.0), 1.0)
         plans = [filtered(each, self.expressions(tuple(conditions))) for each in self._group_by_group(joined, wanted)]
-        return min([whole, *plans], key=lambda plan: self.cost(plan).partial(part))
+        if ENABLED.limit_pushdown:
+            plans += self._streamed(source, wanted)
+        return self._cheapest([whole, *plans], wanted)
+
+    def _streamed(self, node: logical.Plan, wanted: float) -> list[logical.Plan]:
+        """Return plans of a node that passes rows on as they come, with its inputs planned for their first rows."""
+        if isinstance(node, logical.Sort):
+            return [self._sort(node, wanted)]
+        if isinstance(node, logical.SetOperation) and node.operation == "union":
+            return [replace(node, left=self._partly(node.left, wanted), right=self._partly(node.right, wanted))]
+        if not isinstance(
+            node, logical.Project | logical.ProjectSet | logical.Filter | logical.LockRows | logical.Distinct
+        ):
+            return []
+        if isinstance(node.input, logical.Scan | logical.VirtualScan | logical.Join) and isinstance(
+            node, logical.Filter
+        ):
+            return []
+        inner = self._partly(node.input, self._rows_for(node, node.input, wanted))
+        return [] if inner is self.physical(node.input) else [self._others(node, inner)]
 
     def _group_by_group(self, node: logical.Plan, wanted: float) -> list[logical.Plan]:
-        """Plans of GROUP BY or DISTINCT ON that have their first rows before they have read all, since an index gives the order of a key."""
+        """Plans of GROUP BY, DISTINCT ON or a window that have their first rows before they have read all, since an index gives the order of a key."""
         plans: list[logical.Plan | None] = []
         if isinstance(node, logical.Aggregate):
             for column in node.columns[: min(len(node.keys), GROUP_KEYS_TRIED)]:
@@ -370,8 +477,11 @@ class Planner(JoinPlanner):
                 plans.append(self._ordered_groups(node, [key], wanted))
         elif isinstance(node, logical.Distinct) and isinstance(node.input, logical.Sort):
             rows = wanted * self.rows(self.physical(node.input)) / max(self.rows(node), 1.0)
-            inner = self._ordered(node.input.input, node.input.keys, rows)
-            plans.append(None if inner is None else replace(node, input=inner, on=self.expressions(node.on)))
+            inner = self._sort(node.input, rows)
+            plans.append(replace(node, input=inner, on=self.expressions(node.on)))
+        elif isinstance(node, logical.Window) and ENABLED.limit_pushdown:
+            for item in node.partition_by[:GROUP_KEYS_TRIED]:
+                plans.append(self._ordered_window(node, [logical.SortKey(expression=item)], wanted))
         return [plan for plan in plans if plan is not None]
 
     def _sort(self, node: logical.Sort, wanted: float | None) -> logical.Plan:
@@ -413,6 +523,12 @@ class Planner(JoinPlanner):
             return None if inner is None else replace(source, input=inner)
         if isinstance(source, logical.Aggregate):
             return self._ordered_groups(source, keys, wanted)
+        if wanted is not None and ENABLED.limit_pushdown:
+            if isinstance(source, logical.Window):
+                return self._ordered_window(source, keys, wanted)
+            sort = source.input if isinstance(source, logical.Distinct) else source
+            if isinstance(sort, logical.Sort) and sort.keys[: len(keys)] == tuple(keys):
+                return self._partly(source, wanted)
         conditions: list[logical.Expression] = []
         scan = source
         if isinstance(source, logical.Filter):
@@ -424,9 +540,28 @@ class Planner(JoinPlanner):
         if isinstance(scan, logical.Scan):
             return self._ordered_scan(scan, conditions, keys, wanted)
         if conditions:
-            inner = self._ordered(scan, keys, wanted)
+            inner = self._ordered(scan, keys, self._rows_for(source, scan, wanted))
             return None if inner is None else filtered(inner, self.expressions(tuple(conditions)))
         return None
+
+    def _ordered_window(
+        self, node: logical.Window, keys: Sequence[logical.SortKey], wanted: float
+    ) -> logical.Plan | None:
+        """Compute a window one partition after the other, in the order of keys that it is partitioned by."""
+        if not all(key.expression in node.partition_by for key in keys) or walk.is_volatile(node):
+            return None
+        inner = self._ordered(node.input, keys, wanted)
+        if inner is None:
+            return None
+        return PresortedWindow(
+            columns=node.columns,
+            input=inner,
+            partition_by=self.expressions(node.partition_by),
+            order_by=self.expressions(node.order_by),
+            frame=self.expressions(node.frame),
+            calls=self.expressions(node.calls),
+            presorted=tuple([node.partition_by.index(key.expression) for key in keys]),
+        )
 
     def _ordered_virtual(
         self, scan: logical.VirtualScan, conditions: list[logical.Expression], keys: Sequence[logical.SortKey]
@@ -449,7 +584,7 @@ class Planner(JoinPlanner):
         found = {id(item.path.index): item for item in candidates(scan, conditions, rows, self) if not item.path.arms}
         plans = []
         for shape in self.shapes(scan):
-            if not all(part in conditions for part in shape.predicate):
+            if not has_all_rows(shape, conditions, produced(scan), self):
                 continue
             candidate = found.get(id(shape.index))
             path = ordered_path(scan, shape, keys, candidate)
@@ -535,30 +670,43 @@ class Planner(JoinPlanner):
         )  # fmt: skip
 
     def _aggregate(self, node: logical.Aggregate) -> logical.Plan:
-        """min(x) or max(x) alone: the first row in x's order, where an index gives that and few rows are passed until then."""
-        if not node.keys and node.grouping_sets is None and len(node.aggregates) == 1:
-            call = node.aggregates[0]
-            name = call.signature.split("(", 1)[0]
-            if name in ("min", "max") and call.filter is None and not call.order_by and len(call.arguments) == 1:
-                argument = call.arguments[0]
-                present = logical.NullTest(type=oids.BOOL, operand=argument, negated=True)
-                key = logical.SortKey(expression=argument, descending=name == "max", nulls_first=name == "max")
-                source = node.input
-                condition = (
-                    conjunction([*conjuncts(source.condition), present])
-                    if isinstance(source, logical.Filter)
-                    else present
-                )
-                base = source.input if isinstance(source, logical.Filter) else source
-                assert condition is not None
-                inner = logical.Filter(columns=base.columns, input=base, condition=condition)
-                ordered = self._ordered(inner, [key], 1.0)
-                if ordered is not None:
-                    one = logical.Constant(type=oids.INT8, value=1)
-                    limited = logical.Limit(columns=source.columns, input=ordered, count=one, offset=None)
-                    first, whole = replace(node, input=limited), self._others(node)
-                    return first if self.cost(first).total <= self.cost(whole).total else whole
-        return self._others(node)
+        """Only min and max: each is the first row in its argument's order, where an index makes that cheaper."""
+        whole = self._others(node)
+        if node.keys or node.grouping_sets is not None or not 0 < len(node.aggregates) <= EXTREMES_MAX:
+            return whole
+        if len(node.aggregates) > 1 and not ENABLED.several_extremes:
+            return whole
+        joined: logical.Plan | None = None
+        for column, call in zip(node.columns, node.aggregates, strict=True):
+            first = self._first_value(node.input, call)
+            if first is None:
+                return whole
+            one = replace(node, columns=(column,), input=first, aggregates=self.expressions((call,)))
+            if joined is None:
+                joined = one
+            else:
+                columns = (*joined.columns, column)
+                joined = NestedLoop(columns=columns, kind="inner", left=joined, right=one, condition=None, lateral=True)
+        assert joined is not None
+        return self._cheapest([joined, whole], None)
+
+    def _first_value(self, source: logical.Plan, call: logical.AggregateCall) -> logical.Plan | None:
+        """Plan a few rows of `source` that include the result of min or max; None for other aggregates."""
+        descending = _EXTREMES.get(call.signature.split("(", 1)[0])
+        if descending is None or call.filter is not None or call.order_by or walk.is_volatile((source, call)):
+            return None
+        argument = call.arguments[0]
+        present = logical.NullTest(type=oids.BOOL, operand=argument, negated=True)
+        key = logical.SortKey(expression=argument, descending=descending, nulls_first=descending)
+        one = logical.Constant(type=oids.INT8, value=1)
+        source = push(source, [present])
+        # With NULLs filtered out, an index serves wherever it puts them.
+        for either in (key, replace(key, nulls_first=not descending)):
+            ordered = self._ordered(source, [either], 1.0)
+            if ordered is not None:
+                return logical.Limit(columns=source.columns, input=ordered, count=one, offset=None)
+        cut = first_rows(source, [key], one) if ENABLED.limit_pushdown else None
+        return None if cut is None else self.physical(cut)
 
 
 def _from_outside(condition: logical.Expression, own: frozenset[int]) -> frozenset[int]:

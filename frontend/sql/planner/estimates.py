@@ -11,10 +11,12 @@ So a plan of which only a part is wanted, under a LIMIT, costs its startup and t
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
-from typing import NamedTuple
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple
 
 from frontend.sql.compiler.pipeline import produced, references
+from frontend.sql.executor.key_conversions import BETWEEN_TYPES, OF_PATTERNS, Conversion
+from frontend.sql.executor.values import flattened
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.physical import (
     AccessPath,
@@ -23,8 +25,8 @@ from frontend.sql.plan.physical import (
     NestedLoop,
     OrderedAggregate,
     PresortedSort,
+    PresortedWindow,
     VirtualPath,
-    retested,
 )
 from frontend.sql.plan.walk import conjuncts
 from frontend.sql.planner.access import (
@@ -32,19 +34,25 @@ from frontend.sql.planner.access import (
     DISTINCT_DEFAULT,
     ENTRY_COST,
     LIST_LENGTH,
+    PREFIX_SHARE,
     RANGE_SHARE,
     ROW_COST,
     SEEK_COST,
     KeyShape,
     Shares,
+    comparable,
     conjunction,
     has_subquery,
     shapes,
     stripped,
 )
+from frontend.sql.planner.analysis import KnownColumn
+from frontend.sql.planner.probes import Probes, is_known_at_start
 from frontend.sql.planner.statistics import TableStatistics
 from frontend.types import oids
+from frontend.types.registry import type_by_oid
 from storage.catalog import Catalog, Table
+from storage.type_forms import form_of
 
 FUNCTION_ROWS = 100.0
 REPEATED_ROWS = 1000.0  # of VALUES whose rows are given with the parameters
@@ -61,6 +69,13 @@ GROUP_COST = 0.6
 OUTPUT_COST = 0.1
 UNMATCHED_SHARE = 0.05  # of the rows of an anti join at least: keys of which all have a match are often asked for those that have none
 MATCH_SHARE = 0.05  # of the rows whose text is LIKE a pattern
+OPEN_RANGE_SHARE = 0.1
+"""Of an indexed range with one end, when nothing is known: low enough for the index to be used. If that is wrong, the
+scan takes a few times longer; the opposite mistake has no bound."""
+SMALL_ROWS = 1000.0
+FEW_ROWS = 4.0  # fewer rows than this lead to the same plan
+LIMIT_ROWS = 20.0  # of a LIMIT whose value is not known yet
+LIST_ITEMS_MAX = 100  # that are looked up in a column's statistics
 RECURSION = 10.0  # times as many rows as a recursive query begins with
 
 
@@ -78,7 +93,10 @@ class Cost(NamedTuple):
 class Estimates(Shares):
     """Estimates for the nodes of one statement's plan, logical and physical."""
 
-    def __init__(self, catalog: Catalog | None, statistics: TableStatistics) -> None:
+    def __init__(self, catalog: Catalog | None, statistics: TableStatistics, probes: Probes | None = None) -> None:
+        self.probes = probes or Probes()
+        self.scans: list[logical.Scan] = []
+        self.has_one_time_filter = False
         self.catalog = catalog
         self.statistics = statistics
         self.cte_rows: dict[int, float] = {}
@@ -102,11 +120,13 @@ class Estimates(Shares):
         origins = self._origins
         for item in walk.walk(plan):
             if isinstance(item, logical.Scan):
+                self.scans.append(item)
                 for column, attribute in zip(item.columns, item.attributes, strict=True):
                     if attribute > 0:
                         origins[column.id] = item.table, attribute
             elif isinstance(item, logical.Filter):
                 self._fixed.update([column.id for column in fixed_columns(item.condition)])
+                self.has_one_time_filter |= any(not walk.free_columns(part) for part in conjuncts(item.condition))
             elif isinstance(item, logical.Project):
                 for column, value in zip(item.columns, item.expressions, strict=True):
                     if (
@@ -152,31 +172,128 @@ class Estimates(Shares):
 
     # ── conditions ─────────────────────────────────────────────────────────────────────────────────────────────────
 
+    def _column(self, key: logical.Expression) -> KnownColumn | None:
+        origin = self._origin(key)
+        return None if origin is None else self.statistics.column(*origin)
+
+    def _by_value(
+        self,
+        kind: object,
+        key: logical.Expression,
+        values: tuple[logical.Expression, ...],
+        measure: Callable[..., float | None],
+        default: float,
+        *,
+        needs_context: bool = False,
+    ) -> float:
+        """Estimate a share of rows by `measure(statistics of the column, context, *values)`, now or by a probe."""
+        origin, column = self._origin(key), self._column(key)
+        if origin is None or column is None:
+            return default
+        constants = [item.value for item in map(stripped, values) if isinstance(item, logical.Constant)]
+        if len(constants) == len(values) and not needs_context:
+            share = measure(column, None, *constants)
+            return default if share is None else share
+        table, attribute = origin
+        statistics = self.statistics
+        if len(self.scans) == 1 and len(self.shapes(self.scans[0])) <= bool(table.row_key):
+            return default  # no estimate can change the plan
+
+        def measure_now(*arguments: Any) -> float | None:
+            newest = statistics.column(table, attribute)  # a histogram of timestamps ages while the plan is cached
+            return None if newest is None else measure(newest, *arguments)
+
+        subject = kind, table.storage, attribute
+        return min(self.probes.estimate(subject, values, measure_now, default, FEW_ROWS / statistics.rows(table)), 1.0)
+
     def equal(self, key: logical.Expression, value: logical.Expression | None) -> float:
         """The share of rows in which `key` has one value; `value` None: in which it is NULL."""
-        origin = self._origin(key)
-        column = None if origin is None else self.statistics.column(*origin)
-        if value is None:
-            return 0.01 if column is None else max(column.nulls, 1e-6)
-        if column is not None:
-            constant = stripped(value)
-            if isinstance(constant, logical.Constant) and _is_alike(constant.type, stripped(key).type):
-                return column.equal(constant.value)
-            return column.typical()
-        return 1.0 / self.distinct(key)
+        if value is not None:
+            return self.among(key, (value,))
+        column = self._column(key)
+        return 0.01 if column is None else max(column.nulls, 1e-6)
+
+    def among(self, key: logical.Expression, values: tuple[logical.Expression, ...]) -> float:
+        """Estimate the share of rows in which `key` has one of these values."""
+        column = self._column(key)
+        typical = min((1.0 / self.distinct(key) if column is None else column.typical()) * len(values), 1.0)
+        if column is None or len(values) > LIST_ITEMS_MAX:
+            return typical
+        if not all(comparable(stripped(key).type, value.type) for value in values):
+            return typical
+        if not column.is_skewed and not all(isinstance(stripped(value), logical.Constant) for value in values):
+            return typical
+        return self._by_value(
+            "=", key, values, lambda known, _, *items: min(sum(map(known.equal, items)), 1.0), typical
+        )
+
+    def in_array(self, key: logical.Expression, array: logical.Expression) -> float:
+        """Estimate the share of rows in which `key` equals an element of an array."""
+        by_element = comparable(stripped(key).type, type_by_oid(form_of(array.type)).element)
+
+        def measure(column: KnownColumn, _: object, value: list[Any] | None) -> float:
+            items = flattened(value) or ()
+            if by_element and column.is_skewed and len(items) <= LIST_ITEMS_MAX:
+                return min(sum(map(column.equal, items)), 1.0)
+            return min(column.typical() * len(items), 1.0)
+
+        return self._by_value("any", key, (array,), measure, min(LIST_LENGTH / self.distinct(key), 1.0))
 
     def between(
-        self, key: logical.Expression, low: logical.Expression | None, high: logical.Expression | None
+        self,
+        key: logical.Expression,
+        low: logical.Expression | None,
+        high: logical.Expression | None,
+        *,
+        is_indexed: bool = False,
     ) -> float:
         """The share of rows in which `key` is in a range; None: no bound on that side."""
+        ends = tuple([end for end in (low, high) if end is not None])
+        default = BOTH_SHARE if len(ends) == 2 else RANGE_SHARE
         origin = self._origin(key)
-        column = None if origin is None else self.statistics.column(*origin)
-        if column is not None:
-            ends = [stripped(end) for end in (low, high) if end is not None]
-            if all(isinstance(end, logical.Constant) and _is_alike(end.type, stripped(key).type) for end in ends):
-                values = [None if end is None else getattr(stripped(end), "value", None) for end in (low, high)]
-                return column.between(*values)
-        return RANGE_SHARE if low is None or high is None else BOTH_SHARE
+        converters = [convert for end in ends if (convert := _as_key(key, end.type)) is not None]
+        if self._column(key) is None or len(converters) < len(ends) or not is_known_at_start(ends):
+            is_large = origin is None or self.statistics.rows(origin[0]) >= SMALL_ROWS
+            return min(default, OPEN_RANGE_SHARE) if is_indexed and is_large else default
+
+        def measure(column: KnownColumn, context: object, *values: Any) -> float:
+            if None in values:
+                return 0.0
+            keys = [convert(context, value) for convert, value in zip(converters, values, strict=True)]
+            return column.between(None if low is None else keys[0], None if high is None else keys[-1])
+
+        needs_context = any(convert is not _unchanged for convert in converters)
+        return self._by_value((low is None, high is None), key, ends, measure, default, needs_context=needs_context)
+
+    def tightest(
+        self, key: logical.Expression, bounds: Sequence[logical.Expression], *, is_upper: bool
+    ) -> logical.Expression:
+        """Return the one of several lower or upper bounds that is estimated to leave the fewest rows."""
+        if len(bounds) == 1:
+            return bounds[0]
+        return min(bounds, key=lambda end: self.between(key, None, end) if is_upper else self.between(key, end, None))
+
+    def with_prefix(
+        self, key: logical.Expression, pattern: logical.Expression, convert: Conversion, default: float
+    ) -> float:
+        """Estimate the share of rows in which `key` starts with the fixed prefix of a pattern; `default` without one."""
+        if not comparable(stripped(key).type, oids.TEXT) or pattern.type != oids.TEXT:
+            return default
+
+        if self._column(key) is None:
+
+            def guess(context: Any, value: str | None) -> float | None:
+                return PREFIX_SHARE if value is None or convert(context, value)[0] else None
+
+            return self.probes.estimate((convert, default), (pattern,), guess, default, PREFIX_SHARE)
+
+        def measure(column: KnownColumn, context: Any, value: str | None) -> float | None:
+            if value is None:
+                return 0.0
+            low, high = convert(context, value)
+            return column.between(low, high) if low else None
+
+        return self._by_value((convert, default), key, (pattern,), measure, default)
 
     def share(self, condition: logical.Expression | None) -> float:
         """The share of rows that passes a condition."""
@@ -188,7 +305,9 @@ class Estimates(Shares):
                 result *= self._share(part)
             else:
                 key, place, value = bound
-                ranges.setdefault(key, [None, None])[place] = value
+                ends = ranges.setdefault(key, [None, None])
+                other = ends[place]
+                ends[place] = value if other is None else self.tightest(key, [other, value], is_upper=bool(place))
         for key, (low, high) in ranges.items():
             result *= self.between(key, low, high)
         return result
@@ -204,19 +323,26 @@ class Estimates(Shares):
                 first, second = second, first
             equal = min(self.equal(first, second), 1.0 / self.distinct(second) if references(second) else 1.0)
             return equal if part.operator == "=" else 1.0 - equal
+        if isinstance(part, logical.Call) and part.operator in OF_PATTERNS and len(part.arguments) == 2:
+            return self.with_prefix(part.arguments[0], part.arguments[1], OF_PATTERNS[part.operator], MATCH_SHARE)
         if isinstance(part, logical.Call) and part.operator in _MATCHES:
             return MATCH_SHARE if _MATCHES[part.operator] else 1.0 - MATCH_SHARE
         if isinstance(part, logical.InList):
-            share = min(sum([self.equal(part.operand, item) for item in part.items]), 1.0)
+            share = self.among(part.operand, part.items)
             return 1.0 - share if part.negated else share
         if isinstance(part, logical.Quantified) and not part.all:
-            return min(LIST_LENGTH / self.distinct(part.operand), 1.0)
+            return self.in_array(part.operand, part.array)
         if isinstance(part, logical.NullTest):
             share = self.equal(part.operand, None)
             return 1.0 - share if part.negated else share
         if isinstance(part, logical.Constant):
             return 1.0 if part.value else 0.0
-        if isinstance(part, (logical.ColumnRef, *walk.SUBQUERIES)):
+        if isinstance(part, logical.BooleanTest) and part.test != "unknown":
+            share = self.equal(part.operand, logical.Constant(type=oids.BOOL, value=part.test == "true"))
+            return 1.0 - share if part.negated else share
+        if isinstance(part, logical.ColumnRef):
+            return self.equal(part, logical.Constant(type=oids.BOOL, value=True))
+        if isinstance(part, walk.SUBQUERIES):
             return 0.5
         return RANGE_SHARE
 
@@ -292,7 +418,8 @@ class Estimates(Shares):
                 return node.path.rows
             return self.statistics.rows(node.table)
         if isinstance(node, logical.Filter):
-            known = retested(node.input)
+            path = node.input.path if isinstance(node.input, logical.Scan) else None
+            known = path.conditions if isinstance(path, AccessPath) else ()
             if known:
                 rest = [part for part in conjuncts(node.condition) if part not in known]
                 return self.rows(node.input) * self.share(conjunction(rest))
@@ -306,7 +433,9 @@ class Estimates(Shares):
             return float(len(node.rows)) if not node.repeated else REPEATED_ROWS
         if isinstance(node, logical.VirtualScan) and isinstance(node.path, VirtualPath) and node.path.key is not None:
             return LOOKUP_ROWS
-        if isinstance(node, logical.FunctionScan | logical.VirtualScan):
+        if isinstance(node, logical.FunctionScan):
+            return self._function_rows(node.calls[0], FUNCTION_ROWS)
+        if isinstance(node, logical.VirtualScan):
             return FUNCTION_ROWS
         if isinstance(node, logical.CteScan):
             return self.cte_rows.get(node.cte, 1000.0)
@@ -315,17 +444,38 @@ class Estimates(Shares):
         if isinstance(node, logical.Distinct):
             return self._groups(node, node.on if node.on is not None else [reference_to(item) for item in node.columns])
         if isinstance(node, logical.Limit):
-            return min(self.rows(node.input), wanted_rows(node) or self.rows(node.input))
+            return min(self.rows(node.input), self.wanted_rows(node) or self.rows(node.input))
         if isinstance(node, logical.SetOperation):
             return self.rows(node.left) + self.rows(node.right)
         if isinstance(node, logical.ProjectSet):
-            return self.rows(node.input) * 10.0
+            return self.rows(node.input) * max([self._function_rows(item, 10.0) for item in node.expressions])
         if isinstance(node, HashJoin | NestedLoop | logical.Join):
             return self._join_rows(node)
         if isinstance(node, logical.With):
             return self.rows(node.body)
         inputs = list(walk.inputs_of(node))
         return self.rows(inputs[0]) if inputs else 1.0
+
+    def _function_rows(self, call: logical.Expression, default: float) -> float:
+        if not isinstance(call, logical.SetReturningCall):
+            return 1.0
+        measure = _SET_SIZES.get(call.signature)
+        if measure is None:
+            return default
+        return self.probes.estimate(call.signature, call.arguments, measure, default, FEW_ROWS)
+
+    def wanted_rows(self, node: logical.Limit) -> float | None:
+        """Estimate how many rows a LIMIT asks for, those that it skips included; None: all."""
+        if node.count is None or (isinstance(node.count, logical.Constant) and node.count.value is None):
+            return None
+        terms = (node.count,) if node.offset is None else (node.count, node.offset)
+        if all(isinstance(term, logical.Constant) for term in terms):
+            return max(float(sum([getattr(term, "value", 0) or 0 for term in terms])), 1.0)
+
+        def measure(_: object, count: int | None, offset: int | None = 0) -> float:
+            return _ALL_ROWS if count is None else min(count + (offset or 0), _ALL_ROWS)
+
+        return self.probes.estimate("limit", terms, measure, LIMIT_ROWS, FEW_ROWS)
 
     def _groups(self, node: logical.Aggregate | logical.Distinct, keys: Sequence[logical.Expression]) -> float:
         rows = self.rows(node.input)
@@ -388,9 +538,12 @@ class Estimates(Shares):
                 return Cost(total.startup, total.total + rows * OUTPUT_COST)
             sorted_ = total.total + rows * SORT_COST * math.log2(rows + 2)
             return Cost(sorted_, sorted_ + rows * OUTPUT_COST)
+        if isinstance(node, logical.Window):
+            computed = total.total + self.rows(node) * GROUP_COST
+            return Cost(total.startup if isinstance(node, PresortedWindow) else computed, computed)
         if isinstance(node, logical.Limit):
             rows = self.rows(node.input)
-            return Cost(total.startup, total.partial(min((wanted_rows(node) or rows) / max(rows, 1.0), 1.0)))
+            return Cost(total.startup, total.partial(min((self.wanted_rows(node) or rows) / max(rows, 1.0), 1.0)))
         if isinstance(node, logical.Aggregate | logical.Distinct):
             grouped = total.total + self.rows(node.input) * GROUP_COST
             is_stream = isinstance(node, logical.Distinct | OrderedAggregate)
@@ -465,27 +618,28 @@ def fixed_columns(condition: logical.Expression | None) -> list[logical.ColumnRe
     return found
 
 
-_ALIKE = (frozenset([oids.INT2, oids.INT4, oids.INT8]), frozenset([oids.TEXT, oids.VARCHAR]))
+_ALL_ROWS = 1e12
+
+_SET_SIZES: dict[str, Callable[..., float | None]] = {
+    "unnest(anyarray)": lambda _, array: len(array or ()),
+    **{
+        f"generate_series({kind},{kind})": lambda _, first, last: 0 if None in (first, last) else last - first + 1
+        for kind in ("int4", "int8")
+    },
+}
 
 
-def _is_alike(one: int, other: int) -> bool:
-    """Whether values of two types compare as they are."""
-    return one == other or any(one in types and other in types for types in _ALIKE)
+def _as_key(key: logical.Expression, value_type: int) -> Callable[[Any, Any], Any] | None:
+    """Return a function of (context, value) that approximates a value in the key's type; None if there is none."""
+    key_type = stripped(key).type
+    if comparable(key_type, value_type):
+        return _unchanged
+    convert = BETWEEN_TYPES.get((key_type, value_type))
+    return None if convert is None else lambda context, value: convert(context, value)[0]
 
 
-def wanted_rows(node: logical.Limit) -> float | None:
-    """How many rows a LIMIT asks for, those that it passes over included; None: all."""
-    if node.count is None:
-        return None
-    wanted = 0.0
-    for expression, default in ((node.count, 100.0), (node.offset, 0.0)):
-        if isinstance(expression, logical.Constant):
-            if expression.value is None and expression is node.count:
-                return None
-            wanted += float(expression.value or 0)
-        elif expression is not None:
-            wanted += default
-    return max(wanted, 1.0)
+def _unchanged(_: object, value: Any) -> Any:
+    return value
 
 
 def reference_to(column: logical.Column) -> logical.ColumnRef:

@@ -24,10 +24,11 @@ from frontend.sql.compiler.pipeline import produced, references
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.physical import AccessPath, HashJoin, NestedLoop
 from frontend.sql.plan.walk import conjuncts
-from frontend.sql.planner.access import candidates, conjunction, filtered, shapes, stripped
+from frontend.sql.planner.access import SEEK_COST, candidates, conjunction, filtered, shapes, stripped
 from frontend.sql.planner.equalities import implied, independent
 from frontend.sql.planner.estimates import Estimates, fixed_columns, reference_to
 from storage.catalog import Catalog
+from storage.optimizations import ENABLED
 
 BEGINNINGS_MAX = 3
 """Relations that a join of many may begin with: the smallest."""
@@ -39,6 +40,20 @@ SEARCHED_COST_MIN = 50_000.0
 """What joins must be believed to take, in µs, for a search among all orders: it takes some ten milliseconds."""
 
 SEARCHED_RELATIONS_MAX = 9
+
+REPLANNED_COST_MIN = 500.0
+"""Estimated µs of a join's side from which it is worth planning a second time, for each row of the other side."""
+
+_PASS_CONDITIONS = (
+    logical.SetOperation,
+    logical.Aggregate,
+    logical.Distinct,
+    logical.Window,
+    logical.Join,
+    logical.Sort,
+)
+_NOT_REPEATED = (logical.LockRows, logical.With, logical.Limit, logical.VirtualScan, *walk.SUBQUERIES)
+"""Nodes that have an effect, may give other rows when they run again, or have costs that are not estimated well."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,6 +109,10 @@ class JoinPlanner(Estimates):
     @abstractmethod
     def expressions(self, node: Any) -> Any:
         """Expressions with the plans of their subqueries made physical."""
+
+    @abstractmethod
+    def for_each_row(self, node: logical.Plan, conditions: list[logical.Expression]) -> logical.Plan | None:
+        """Plan a node under conditions with outer columns, by indexes only."""
 
     @abstractmethod
     def with_path(
@@ -252,7 +271,30 @@ class JoinPlanner(Estimates):
             kind, left, right = "left", right, left
         planned = self.physical(left)
         part = 1.0 if wanted is None else min(wanted / max(self.rows(planned), 1.0), 1.0)
-        return self.join(kind, planned, right, conjuncts(node.condition), node.columns, lateral, Wish(part))
+        conditions = conjuncts(node.condition)
+        joined = self.join(kind, planned, right, conditions, node.columns, lateral, Wish(part))
+        distinct = self._distinct_side(left, right, conditions) if kind == "semi" and not lateral else None
+        if distinct is None:
+            return joined
+        inner = self.join("inner", self.physical(distinct), left, conditions, node.columns, False, Wish(part))
+        self.note(inner, self.rows(joined))
+        return min([joined, inner], key=lambda plan: self.cost(plan).partial(part))
+
+    def _is_worth_a_loop(self, rounds: float, whole: logical.Plan) -> bool:
+        return self.cost(whole).total > max(rounds * SEEK_COST * 2, REPLANNED_COST_MIN)
+
+    def _distinct_side(
+        self, left: logical.Plan, right: logical.Plan, conditions: list[logical.Expression]
+    ) -> logical.Plan | None:
+        """Return the right side of a semi join without duplicate keys, if it is small enough to drive the join."""
+        if not ENABLED.deduplicated_semi_joins or not self._is_worth_a_loop(
+            self.rows(self.physical(right)), self.physical(left)
+        ):
+            return None
+        _, keys, _, residual = equalities(conditions, produced(left), produced(right))
+        if not keys or residual or walk.is_volatile((left, right, tuple(conditions))):
+            return None
+        return logical.Distinct(columns=right.columns, input=right, on=tuple(keys))
 
     # ── one join ───────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -274,6 +316,8 @@ class JoinPlanner(Estimates):
         plans = [self._joined_in_memory(kind, left, planned_right, conditions, columns, wish)]
         if kind in ("inner", "left", "semi", "anti"):
             looped = self._index_loop(kind, left, right, conditions, columns)
+            if looped is None and self._is_worth_a_loop(self.rows(left) * wish.part, planned_right):
+                looped = self._subplan_loop(kind, left, right, conditions, columns)
             if looped is not None:
                 plans.append(looped)
         for plan in plans:
@@ -408,6 +452,25 @@ class JoinPlanner(Estimates):
         if best is None:
             return None
         return self._loop(kind, left, self.with_path(scan, every, best.path, best.answered), projections, columns)
+
+    def _subplan_loop(
+        self,
+        kind: Any,
+        left: logical.Plan,
+        right: logical.Plan,
+        conditions: list[logical.Expression],
+        columns: tuple[logical.Column, ...],
+    ) -> logical.Plan | None:
+        """Plan a union, grouping or join on the right side for each left row, with the conditions pushed into it."""
+        if not conditions or not ENABLED.parameterized_subplans:
+            return None
+        nodes = list(walk.walk((right, tuple(conditions))))
+        if not any(isinstance(item, _PASS_CONDITIONS) for item in nodes):
+            return None  # `_index_loop` has tried
+        if any(isinstance(item, _NOT_REPEATED) for item in nodes) or walk.is_volatile((right, tuple(conditions))):
+            return None
+        inner = self.for_each_row(right, conditions)
+        return None if inner is None else self._loop(kind, left, inner, (), columns)
 
     def _loop(
         self,

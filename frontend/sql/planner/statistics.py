@@ -100,6 +100,9 @@ class Statistics:
             return asked[1]
         found = self._newest(table, snapshot)
         self._asked[table.storage] = snapshot, found
+        if asked is not None and found is not None and found is not asked[1]:  # ANALYZE has run, at any node
+            if asked[1] is None or _differs(asked[1], found):
+                self._renew()
         return found
 
     def _newest(self, table: Table, snapshot: int) -> Analysis | None:

@@ -1,0 +1,97 @@
+"""Sorts and windows over input that is already ordered by some of their keys: one run of equal keys at a time.
+
+A rows function collects each run in a list. The ordinary sort or window then reads that list in place of its input,
+so that a LIMIT above stops the scan after the last run that it needs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+from frontend.sql.compiler.ordering import produce_sort, row_key_code
+from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline, produced, references
+from frontend.sql.compiler.source import Scope
+from frontend.sql.compiler.windows import produce_window
+from frontend.sql.executor import spilling
+from frontend.sql.plan import logical, walk
+from frontend.sql.plan.physical import PresortedSort, PresortedWindow
+
+if TYPE_CHECKING:
+    from dataclasses import dataclass
+else:
+    from frontend.sql.plan.dataclass import dataclass
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Run(logical.Plan):
+    """The rows of one run, in the list `variable`; `places` is their layout as `Pipeline.pack` gives it."""
+
+    variable: str
+    places: dict[int, tuple[int, bool]]
+
+
+def _produce_run(pipe: Pipeline, node: _Run, scope: Scope, needed: Needed, consume: Consume) -> None:
+    row = pipe.module.fresh("r")
+    with pipe.function.loop(row, node.variable):
+        consume({**scope, **pipe.unpack(row, node.places)})
+
+
+def _produce_sort(pipe: Pipeline, node: PresortedSort, scope: Scope, needed: Needed, consume: Consume) -> None:
+    if node.presorted == len(node.keys):
+        pipe.row_goal = SOME
+        pipe.produce(node.input, scope, needed, consume)
+        return
+    keys = [key.expression for key in node.keys[: node.presorted]]
+    call, run = _runs(pipe, node, keys, scope, needed)
+    pipe.consume_batches(
+        call, run.variable, lambda: produce_sort(pipe, replace(node, input=run), scope, needed, consume)
+    )
+
+
+def _produce_window(pipe: Pipeline, node: PresortedWindow, scope: Scope, needed: Needed, consume: Consume) -> None:
+    call, run = _runs(pipe, node, [node.partition_by[place] for place in node.presorted], scope, needed)
+    pipe.consume_batches(
+        call, run.variable, lambda: produce_window(pipe, replace(node, input=run), scope, needed, consume)
+    )
+
+
+def _runs(
+    pipe: Pipeline,
+    node: PresortedSort | PresortedWindow,
+    keys: Sequence[logical.Expression],
+    scope: Scope,
+    needed: Needed,
+) -> tuple[str, _Run]:
+    """Write the function that yields the runs of a node's input; return its call and the node that reads one run."""
+    wanted = (needed | references(tuple(walk.expressions_of(node)))) & produced(node.input)
+    layout: dict[int, tuple[int, bool]] = {}
+
+    def write(inner_pipe: Pipeline, inner_scope: Scope) -> None:
+        function = inner_pipe.function
+        push_run = f"if {pipe.module.bind(spilling.count_of, 'count_of')}(run): push(run)"
+        function.line("run = []; run_key = None")
+
+        def collect(row: Scope) -> None:
+            values = [(inner_pipe.value(key, row), key.type) for key in keys]
+            code = row_key_code(inner_pipe, [(value.code, kind, value.nullable) for value, kind in values])
+            function.line(f"key = {code}")
+            with function.block("if key != run_key:"):
+                function.line(push_run)
+                function.line("run = []; run_key = key")
+                function.tick()
+            packed, places, _ = inner_pipe.pack(row, wanted)
+            layout.update(places)
+            function.line(f"run.append({packed})")
+
+        inner_pipe.row_goal = SOME
+        with function.grows("run", "run[-1]", inner_pipe.spilled(spilling.spill_rows, "run")):
+            inner_pipe.produce(node.input, inner_scope, wanted, collect)
+        function.line(push_run)
+
+    call = pipe.rows_function("runs", node, scope, write)
+    return call, _Run(columns=node.input.columns, variable=pipe.module.fresh("run"), places=layout)
+
+
+PRODUCERS: dict[type, Any] = {PresortedSort: _produce_sort, PresortedWindow: _produce_window, _Run: _produce_run}

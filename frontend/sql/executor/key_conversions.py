@@ -1,0 +1,105 @@
+"""From a value that a key column is compared with to values of the column's own type, by which an index can be searched.
+
+A conversion returns one or more key values, in order. Every key that satisfies `key >= value` is at least the first,
+every key that satisfies `key <= value` is at most the last, and every key that equals the value is among them. Other
+keys may be, too: the condition is tested again on each row. A conversion never raises an error.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from frontend.functions.comparison_operators import comparable_moment
+from frontend.types import oids
+from frontend.types.datetime import DATE_INFINITY, DATE_NEGATIVE_INFINITY, context_zone, is_infinite_timestamp
+from frontend.types.zones import MICROSECONDS_PER_DAY, MICROSECONDS_PER_SECOND
+
+if TYPE_CHECKING:
+    from frontend.context import Context
+
+Conversion = Callable[["Context", Any], Sequence[Any]]
+
+_DATETIMES = (oids.DATE, oids.TIMESTAMP, oids.TIMESTAMPTZ)
+_SURROGATES = range(0xD800, 0xE000)
+
+
+def _datetime_keys(key_type: int, value_type: int, context: Context, value: int) -> Sequence[int]:
+    value = comparable_moment(context, value, value_type, key_type)
+    if key_type == oids.TIMESTAMPTZ:
+        return (value,)
+    if is_infinite_timestamp(value):
+        return (value if key_type == oids.TIMESTAMP else DATE_INFINITY if value > 0 else DATE_NEGATIVE_INFINITY,)
+    local = [value]
+    if value_type == oids.TIMESTAMPTZ:
+        # Near a change of the UTC offset, local times are not in the order of the instants that they stand for.
+        zone = context_zone(context)
+        offsets = {zone.offset_at(value + days * MICROSECONDS_PER_DAY) for days in (-2, -1, 0, 1, 2)}
+        local = [value + offset * MICROSECONDS_PER_SECOND for offset in sorted(offsets)]
+    return local if key_type == oids.TIMESTAMP else [item // MICROSECONDS_PER_DAY for item in local]
+
+
+BETWEEN_TYPES: dict[tuple[int, int], Conversion] = {
+    (key, value): partial(_datetime_keys, key, value) for key in _DATETIMES for value in _DATETIMES if key != value
+}
+"""By (type of the key, type of the value)."""
+
+
+def _starting_with(context: Context, prefix: str) -> Sequence[str | None]:
+    """Return the bounds of all strings with a prefix; the upper one is None where there is none."""
+    stem = prefix.rstrip(chr(sys.maxunicode))
+    if not stem:
+        return prefix, None
+    following = ord(stem[-1]) + 1
+    return prefix, stem[:-1] + chr(_SURROGATES.stop if following in _SURROGATES else following)
+
+
+def _like(context: Context, pattern: str) -> Sequence[str | None]:
+    prefix = []
+    characters = iter(pattern[:_PREFIX_LENGTH_MAX])
+    for character in characters:
+        if character in "%_":
+            break
+        prefix.append(next(characters, "") if character == "\\" else character)
+    return _starting_with(context, "".join(prefix))
+
+
+def _regular_expression(context: Context, pattern: str) -> Sequence[str | None]:
+    if not pattern.startswith("^") or "|" in pattern:
+        return "", None
+    end = 1
+    while end < min(len(pattern), _PREFIX_LENGTH_MAX) and (pattern[end].isalnum() or pattern[end] in " _-/:@,"):
+        end += 1
+    # A quantifier may make the last character optional, also from behind a comment in parentheses.
+    is_optional = pattern[end : end + 1] in ("*", "?", "{", "+", "(")
+    return _starting_with(context, pattern[1 : end - is_optional])
+
+
+_PREFIX_LENGTH_MAX = 200
+
+OF_PATTERNS: dict[str, Conversion] = {"~~": _like, "^@": _starting_with, "~": _regular_expression}
+"""By operator; these give the two ends of a range."""
+
+
+def lowest_key(convert: Conversion, context: Context, value: Any) -> Any:
+    """Return the lower bound of a range; None, for an empty range, if the value is NULL."""
+    return None if value is None else convert(context, value)[0]
+
+
+def highest_key(convert: Conversion, context: Context, value: Any) -> Any:
+    """Return the upper bound of a range: None, for an empty range, if the value is NULL; `UNBOUNDED` for no bound."""
+    if value is None:
+        return None
+    found = convert(context, value)[-1]
+    return UNBOUNDED if found is None else found
+
+
+def equal_keys(convert: Conversion, context: Context, values: Iterable[Any] | None) -> list[Any]:
+    """Return the keys that may equal one of the values."""
+    return [key for value in values or () if value is not None for key in convert(context, value)]
+
+
+UNBOUNDED = object()
+"""In place of the upper bound of a range, where it turns out at run time that there is none."""

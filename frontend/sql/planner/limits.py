@@ -1,0 +1,142 @@
+"""Logical plans that produce only the first rows of a UNION ALL or of a window's input.
+
+    ORDER BY … LIMIT n over UNION ALL     each arm is sorted and cut after n rows
+    LIMIT n over a window                 its input is sorted and cut after n rows, their peers and what they look ahead to
+    row_number() <= n                     the same, without PARTITION BY
+
+Precondition: nothing that is skipped is volatile. The functions here only add limits; `choices` decides by cost.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from frontend.builtin import catalogue
+from frontend.sql.plan import logical, walk
+from frontend.sql.planner.access import stripped
+from frontend.sql.planner.estimates import reference_to
+from frontend.sql.planner.probes import is_known_at_start
+from frontend.types import oids
+
+_ROWS_MAX = logical.Constant(type=oids.INT8, value=1 << 40)
+_ZERO = logical.Constant(type=oids.INT8, value=0)
+_ONE = logical.Constant(type=oids.INT8, value=1)
+
+_NEED_WHOLE_PARTITION = ("percent_rank(", "cume_dist(", "ntile(")
+_IGNORE_FRAME = ("row_number(", "rank(", "dense_rank(", "lag(", "lead(")
+
+
+def row_count(terms: Sequence[logical.Expression | None]) -> logical.Expression | None:
+    """Return the sum of row counts as an expression that cannot fail; None if one cannot be evaluated twice.
+
+    A term that is None is left out. One whose value is NULL counts as all rows, a negative one as none.
+    """
+    if not is_known_at_start(tuple(terms)):
+        return None
+    total: logical.Expression | None = None
+    for term in filter(None, terms):
+        capped = logical.MinMax(type=oids.INT8, greatest=False, arguments=(term, _ROWS_MAX))
+        clamped = logical.MinMax(type=oids.INT8, greatest=True, arguments=(capped, _ZERO))
+        total = clamped if total is None else _arithmetic("+", total, clamped)
+    return total
+
+
+def _arithmetic(operator: str, left: logical.Expression, right: logical.Expression) -> logical.Expression:
+    found = catalogue.operator_named(operator, left.type, right.type)
+    assert found is not None
+    return logical.Call(
+        type=oids.INT8,
+        proc_oid=found.function,
+        signature=catalogue.signature_of(catalogue.proc_by_oid(found.function)),
+        arguments=(left, right),
+        strict=True,
+        volatile="i",
+        operator=operator,
+    )
+
+
+def first_rows(node: logical.Plan, keys: Sequence[logical.SortKey], count: logical.Expression) -> logical.Plan | None:
+    """Return a plan with at least the first `count` rows of `node` in the order of `keys`; None if there is none.
+
+    Without keys, any `count` rows will do.
+    """
+    if isinstance(node, logical.Project):
+        computed = dict(zip([column.id for column in node.columns], node.expressions, strict=True))
+        inner = first_rows(node.input, walk.substitute(tuple(keys), computed), count)
+        return None if inner is None else replace(node, input=inner)
+    if isinstance(node, logical.SetOperation) and node.operation == "union" and node.all and keys:
+        return replace(node, left=_arm(node, node.left, keys, count), right=_arm(node, node.right, keys, count))
+    if isinstance(node, logical.Window):
+        return _first_of_window(node, keys, count)
+    return None
+
+
+def _arm(
+    union: logical.Plan, arm: logical.Plan, keys: Sequence[logical.SortKey], count: logical.Expression
+) -> logical.Plan:
+    renamed = {outer.id: reference_to(inner) for outer, inner in zip(union.columns, arm.columns, strict=True)}
+    return _top(arm, walk.substitute(tuple(keys), dict(renamed)), count, with_ties=False)
+
+
+def _top(
+    node: logical.Plan, keys: Sequence[logical.SortKey], count: logical.Expression, *, with_ties: bool
+) -> logical.Plan:
+    if keys:
+        node = logical.Sort(columns=node.columns, input=node, keys=tuple(keys))
+    return logical.Limit(columns=node.columns, input=node, count=count, offset=None, with_ties=with_ties and bool(keys))
+
+
+def _first_of_window(
+    node: logical.Window, keys: Sequence[logical.SortKey], count: logical.Expression
+) -> logical.Plan | None:
+    """Cut the input of a window without partitions.
+
+    The rows near the cut get wrong results if they look ahead. The window emits them after the first `count` rows, and
+    sorts are stable, so the LIMIT above drops them, provided that it asks for the window's own order or none.
+    """
+    ahead = _rows_ahead(node)
+    if ahead is None or node.partition_by or tuple(keys) not in ((), node.order_by):
+        return None
+    total = row_count([count, *ahead])
+    return None if total is None else replace(node, input=_top(node.input, node.order_by, total, with_ties=True))
+
+
+def _rows_ahead(node: logical.Window) -> list[logical.Expression] | None:
+    """Return how many rows past the current one and its peers the calls may read; None where there is no bound."""
+    ahead: list[logical.Expression] = []
+    frame = node.frame
+    for call in node.calls:
+        if call.signature.startswith(_NEED_WHOLE_PARTITION):
+            return None
+        if call.signature.startswith("lead("):
+            ahead.append(call.arguments[1] if len(call.arguments) > 1 else _ONE)
+        if call.signature.startswith("lag(") and len(call.arguments) > 1:
+            ahead.append(_arithmetic("-", _ZERO, call.arguments[1]))  # a negative offset looks ahead
+        if call.signature.startswith(_IGNORE_FRAME):
+            continue
+        kind, offset = frame.end
+        if frame.mode == "rows" and kind == "following" and offset is not None:
+            ahead.append(offset)
+        elif kind not in ("current", "preceding") or (frame.mode != "rows" and not node.order_by):
+            return None
+    return ahead
+
+
+def up_to_rank(node: logical.Plan, conditions: Sequence[logical.Expression]) -> logical.Plan | None:
+    """Cut the input of a window whose row_number() or rank() the conditions bound; None if they do not."""
+    if not isinstance(node, logical.Window):
+        return None
+    calls = zip(node.columns[len(node.columns) - len(node.calls) :], node.calls, strict=True)
+    names = ("row_number(", "rank(") if node.order_by else ("row_number(",)  # without an order all rows have rank 1
+    ranks = {column.id for column, call in calls if call.signature.startswith(names)}
+    for condition in conditions:
+        if not isinstance(condition, logical.Call) or len(condition.arguments) != 2:
+            continue
+        left, right = condition.arguments
+        for rank, bound, operators in ((left, right, ("=", "<", "<=")), (right, left, ("=", ">", ">="))):
+            rank = stripped(rank)
+            is_rank = isinstance(rank, logical.ColumnRef) and rank.id in ranks
+            if is_rank and condition.operator in operators and bound.type in (oids.INT2, oids.INT4, oids.INT8):
+                return _first_of_window(node, (), bound)
+    return None

@@ -1,0 +1,49 @@
+"""Conditions that refer to no column (`WHERE 1 = 0`, `WHERE $1`) are tested once, before anything is read.
+
+Precondition: the condition is not volatile. It may be moved above a security barrier, since it sees no row.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from frontend.sql.plan import logical, walk
+from frontend.sql.plan.physical import HashJoin, NestedLoop, OneTimeFilter
+from frontend.sql.planner.access import conjunction
+from frontend.sql.planner.subqueries import split
+
+
+def is_one_time(condition: logical.Expression) -> bool:
+    """Check whether a condition has the same value for all rows."""
+    return not walk.free_columns(condition) and not walk.is_volatile(condition)
+
+
+def with_one_time_filters(plan: logical.Plan) -> logical.Plan:
+    """Return a physical plan with such conditions lifted above the scans and joins that they make unnecessary."""
+    return walk.rewrite_plans(plan, _lifted)
+
+
+def _lifted(node: logical.Plan) -> logical.Plan:
+    conditions: list[logical.Expression] = []
+    for name in _emptying_inputs(node):
+        source = getattr(node, name)
+        if isinstance(source, OneTimeFilter):
+            conditions += walk.conjuncts(source.condition)
+            node = replace(node, **{name: source.input})
+    if isinstance(node, logical.Filter) and not isinstance(node.input, logical.OneRow):
+        once, others = split(walk.conjuncts(node.condition), is_one_time)
+        if once:
+            conditions += once
+            rest = conjunction(others)
+            node = node.input if rest is None else replace(node, condition=rest)
+    condition = conjunction(conditions)
+    return node if condition is None else OneTimeFilter(columns=node.columns, input=node, condition=condition)
+
+
+def _emptying_inputs(node: logical.Plan) -> tuple[str, ...]:
+    """Return the fields of the inputs without whose rows the node has none."""
+    if isinstance(node, logical.Filter | logical.Project):
+        return ("input",)
+    if isinstance(node, HashJoin | NestedLoop) and node.kind not in ("right", "full"):
+        return ("left", "right") if node.kind in ("inner", "semi") else ("left",)
+    return ()

@@ -1,0 +1,105 @@
+"""Rewrites that depend on the values of parameters, by way of `probes`.
+
+    optional filters     `$1 IS NULL OR owner = $1`, `owner = coalesce($1, owner)`: the part without columns is folded
+    index expressions    `doc ->> $1` becomes the indexed `doc ->> 'kind'` where $1 is 'kind'; the same for predicates
+
+Precondition of both: the replaced part is immutable and refers to no column, and the plan runs only with parameters
+for which the probe has the same outcome.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Iterable
+from typing import Any
+
+from frontend.sql.plan import logical, walk
+from frontend.sql.planner.probes import Probes, is_known_at_start
+from frontend.types import oids
+
+
+def fold_optional_filters(plan: logical.Plan, probes: Probes) -> logical.Plan:
+    """Return the bound plan with the known alternatives of its conditions replaced by their values."""
+
+    def in_subquery(expression: logical.Expression) -> logical.Expression | None:
+        if not isinstance(expression, walk.SUBQUERIES):
+            return None
+        folded = fold_optional_filters(expression.plan, probes)
+        if folded is expression.plan:
+            return expression
+        return dataclasses.replace(expression, plan=folded, outer=walk.free_columns(folded))
+
+    def in_node(node: logical.Plan) -> logical.Plan:
+        if not isinstance(node, logical.Filter | logical.Join) or node.condition is None:
+            return node
+        if isinstance(node, logical.Join) and node.kind == "full":  # must keep a condition that can be hashed
+            return node
+        folded = _folded(node.condition, probes)
+        return node if folded is node.condition else dataclasses.replace(node, condition=folded)
+
+    return walk.rewrite_plans(walk.rewrite(plan, in_subquery), in_node)
+
+
+def _folded(condition: logical.Expression, probes: Probes) -> logical.Expression:
+    def alternative(part: logical.Expression) -> logical.Expression:
+        return (None if isinstance(part, logical.Constant) else probes.value_of(part)) or _folded(part, probes)
+
+    def fold(item: logical.Expression) -> logical.Expression | None:
+        if isinstance(item, logical.BooleanOperation):
+            parts = [alternative(part) for part in item.arguments]
+            if all(new is old for new, old in zip(parts, item.arguments, strict=True)):
+                return item
+            return dataclasses.replace(item, arguments=tuple(parts))
+        if isinstance(item, logical.CaseExpression) and item.operand is None:
+            branches = tuple([(alternative(test), _folded(result, probes)) for test, result in item.branches])
+            return dataclasses.replace(item, branches=branches, otherwise=_folded(item.otherwise, probes))
+        if isinstance(item, logical.Coalesce) and len(item.arguments) == 2 and not is_known_at_start(item):
+            first, second = item.arguments
+            is_null = probes.value_of(logical.NullTest(type=oids.BOOL, operand=first, negated=False))
+            return item if is_null is None else second if is_null.value else first
+        # Other nodes may supply CaseValues, which mean nothing outside of them.
+        return None if isinstance(item, logical.Call | logical.Not | logical.Cast) else item
+
+    return walk.rewrite(condition, fold)
+
+
+def match_index_expressions(plan: logical.Plan, indexed: Iterable[logical.Expression], probes: Probes) -> logical.Plan:
+    """Return the plan with expressions replaced by those of `indexed` that differ only in how a value is given."""
+    patterns = [item for item in indexed if any(isinstance(part, logical.Constant) for part in walk.walk(item))]
+    if not patterns:
+        return plan
+
+    def matched(expression: logical.Expression) -> logical.Expression | None:
+        for pattern in patterns:
+            pairs: list[tuple[logical.Expression, logical.Expression]] = []
+            if type(pattern) is type(expression) and _unify(expression, pattern, pairs):
+                outcomes = [probes.are_identical(*pair) for pair in pairs]  # a list, so that all are recorded at once
+                if all(outcomes):
+                    return pattern
+        return None
+
+    return walk.rewrite(plan, matched)
+
+
+def _unify(given: Any, pattern: Any, pairs: list[tuple[logical.Expression, logical.Expression]]) -> bool:
+    """Check whether two trees are equal if the expressions of each pair, which this adds, have the same value."""
+    if given == pattern:
+        return True
+    if isinstance(given, tuple) and isinstance(pattern, tuple):
+        return len(given) == len(pattern) and all(_unify(a, b, pairs) for a, b in zip(given, pattern, strict=True))
+    if not isinstance(given, logical.Expression) or not isinstance(pattern, logical.Expression):
+        return False
+    if _is_value(pattern):
+        pairs.append((given, pattern))
+        return given.type == pattern.type and _is_value(given)
+    return type(given) is type(pattern) and all(
+        _unify(getattr(given, field.name), getattr(pattern, field.name), pairs)
+        for field in dataclasses.fields(given)
+        if field.compare and field.name != "implicit"  # the catalog writes casts out
+    )
+
+
+def _is_value(expression: logical.Expression) -> bool:
+    return is_known_at_start(expression, immutable=True) and not any(
+        isinstance(item, logical.CaseValue) for item in walk.walk(expression)
+    )

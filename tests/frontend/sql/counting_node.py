@@ -1,0 +1,80 @@
+"""A node that counts the rows and index entries that statements read: `python -m tests.frontend.sql.counting_node`.
+
+The count is a 64-bit integer in the file that TEST_ROWS_READ names, mapped into memory.
+"""
+
+from __future__ import annotations
+
+import math
+import mmap
+import os
+from collections.abc import Callable, Iterable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from deploy import cli
+from frontend.isolation.transaction import Transaction
+from frontend.session import runner
+
+
+def counter(path: Path) -> memoryview:
+    """Map the count; it is element 0."""
+    with path.open("r+b") as file:
+        return memoryview(mmap.mmap(file.fileno(), 8)).cast("q")
+
+
+class _CountedScan:
+    def __init__(self, scan: Any, count: memoryview) -> None:
+        self._scan = scan
+        self._count = count
+
+    @property
+    def done(self) -> bool:
+        return bool(self._scan.done)
+
+    def _counted(self, fetch: Callable[..., Iterable[Any]], arguments: tuple[Any, ...]) -> list[Any]:
+        before = self._count[0]  # a scan of columns may fetch from a scan of rows
+        rows = list(fetch(*arguments))
+        self._count[0] = before + len(rows)
+        return rows
+
+    def fetch(self, *arguments: Any) -> list[Any]:
+        return self._counted(self._scan.fetch, arguments)
+
+    def fetch_rows(self, *arguments: Any) -> list[Any]:
+        return self._counted(self._scan.fetch_rows, arguments)
+
+
+def main() -> None:
+    """Run the command line with counting in place."""
+    count = counter(Path(os.environ["TEST_ROWS_READ"]))
+
+    def one(read: Callable[..., Any]) -> Callable[..., Any]:
+        def counted(*arguments: Any) -> Any:
+            count[0] += 1
+            return read(*arguments)
+
+        return counted
+
+    def each(read: Callable[..., Any]) -> Callable[..., Any]:
+        def counted(*arguments: Any) -> Iterator[Any]:
+            for value in read(*arguments):
+                count[0] += 1
+                yield value
+
+        return counted
+
+    def scan(begin: Callable[..., Any]) -> Callable[..., Any]:
+        return lambda *arguments, **options: _CountedScan(begin(*arguments, **options), count)
+
+    patch = pytest.MonkeyPatch()
+    for name, wrap in {"get": one, "get_joined": one, "get_each": each, "scan": scan, "scan_columns": scan}.items():
+        patch.setattr(Transaction, name, wrap(getattr(Transaction, name)))
+    patch.setattr(runner, "BRIEF_SECONDS", math.inf)  # on a slow machine a statement would start over and count twice
+    cli.main()
+
+
+if __name__ == "__main__":
+    main()
