@@ -18,7 +18,8 @@ from frontend.sql.plan import logical
 from frontend.sql.plan.physical import AccessPath, Bound
 from frontend.types import oids
 from frontend.types.registry import hash_key
-from storage.keys import prefix, successor
+from storage.keys import column_encoder, prefix, successor
+from storage.optimizations import ENABLED
 from storage.rows import decode_stored, restorer, table_decoder, values_added_later
 from storage.type_forms import form_of
 
@@ -135,8 +136,8 @@ class _Reader:
 
     @property
     def reads(self) -> str:
-        """The source of the transaction, or of its state when the statement began."""
-        return self.function.need("reader" if self.pipe.plans.frozen_reads else "transaction")
+        """The source of what all scans read, which never shows the statement's own writes."""
+        return self.pipe.reader()
 
     def emit(self, scope: Scope) -> None:
         """The consumer's code, for the row in `row` and its key in `key`."""
@@ -171,7 +172,7 @@ class _Reader:
             return Binding(f"{self.module.bind(tid, 'tid')}({self.key})", False)
         if attribute == logical.XMIN:
             version = self.module.bind(operators.row_version, "row_version")
-            return Binding(f"{version}({self.reads}, {self.key})", False)
+            return Binding(f"{version}(state.transaction, {self.reads}, {self.key})", False)
         if attribute == logical.TABLEOID:
             return Binding(str(self.table.oid), False)
         return Binding("0", False)
@@ -269,9 +270,7 @@ def _walk(reader: _Reader, path: AccessPath | None, scope: Scope, bounds: str | 
     with function.block(f"while {scan} is not None and not {scan}.done:" if is_counted else f"while not {scan}.done:"):
         if counters and not reader.with_row and not reader.with_key:
             function.line(f"{' = '.join(counters)} = {counters[0]} + len({scan}.fetch(1024))")
-        elif (
-            indexed and reader.with_row and not pipe.plans.writes
-        ):  # who writes must see what it has done to the next row
+        elif indexed and reader.with_row:
             entry, value, keys = module.fresh("e"), module.fresh("v"), module.fresh("keys")
             rows = module.bind(prefix(reader.table.storage, 0), "rows_at")
             function.line(f"{keys} = [{rows} + {entry} for _, {entry} in {scan}.fetch({chunk})]")
@@ -281,15 +280,10 @@ def _walk(reader: _Reader, path: AccessPath | None, scope: Scope, bounds: str | 
                 reader.decode_value(value)
                 reader.emit(scope)
         elif indexed:
-            entry, value = module.fresh("e"), module.fresh("v")
+            entry = module.fresh("e")
             rows = module.bind(prefix(reader.table.storage, 0), "rows_at")
             with function.block(f"for _, {entry} in {scan}.fetch({chunk}):"):
-                if reader.with_row:
-                    function.line(f"{reader.key} = {rows} + {entry}")
-                    function.line(f"{value} = {reader.reads}.get({reader.key})")
-                    function.line(f"if {value} is None: continue")
-                    reader.decode_value(value)
-                elif reader.with_key:
+                if reader.with_key:
                     function.line(f"{reader.key} = {rows} + {entry}")
                 reader.emit(scope)
         elif reader.with_key:
@@ -335,7 +329,10 @@ def _each(reader: _Reader, path: AccessPath, scope: Scope) -> None:
     fitting = module.bind(ranges.fitting, "fitting")
     key = module.bind(hash_key(column.type), "hash_key") if hash_key(column.type) is not None else "None"
     item = module.fresh("i")
-    with function.block(f"for {item} in {fitting}({items}, {column.type}, {key}):"):
+    items = f"{fitting}({items}, {column.type}, {key})"
+    if path.sorts_list:
+        items = f"sorted({items}, key={module.bind(column_encoder(column), 'encode')}, reverse={path.reverse})"
+    with function.block(f"for {item} in {items}:"):
         _one(reader, path, scope, (item,))
         function.counted_tick("8")
 
@@ -411,7 +408,7 @@ def _row_point(reader: _Reader, path: AccessPath, scope: Scope, names: list[str]
 
 def _has_hints(path: AccessPath) -> bool:
     is_integer = len(path.key) == 1 and path.key[0].type in _SIGNED and path.equals != (None,)
-    return is_integer and path.index is not None and path.index.primary
+    return is_integer and path.index is not None and path.index.primary and ENABLED.row_hints
 
 
 def _hinted_point(reader: _Reader, path: AccessPath, scope: Scope, number: str) -> None:

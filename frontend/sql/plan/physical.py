@@ -7,9 +7,11 @@ aggregates without keys, sub-generators).
 
 from __future__ import annotations
 
+from dataclasses import field
 from typing import TYPE_CHECKING, Literal
 
 from frontend.sql.plan.logical import Aggregate, Expression, Plan, Scan, Sort, Window
+from frontend.sql.plan.walk import NOT_EVALUATED, expressions_of
 
 if TYPE_CHECKING:
     from dataclasses import dataclass
@@ -56,6 +58,7 @@ class AccessPath:
             node: the path of an index nested loop.
         many: for the position after `equals`: an InList's items or one array expression; each is looked up in turn.
         convert: turns each of these into the keys that may equal it.
+        sorts_list: they are looked up in the index's order.
         low, high: range over the position after `equals` and the list.
         prefix: LIKE 'abc%' over the position after `equals`: the constant prefix.
         reverse: walk from the end.
@@ -74,12 +77,13 @@ class AccessPath:
     many: tuple[Expression, ...] | None = None
     many_array: Expression | None = None
     convert: Conversion | None = None
+    sorts_list: bool = False
     low: Bound | None = None
     high: Bound | None = None
     not_null: bool = False
     prefix: str | None = None
     reverse: bool = False
-    conditions: tuple[Expression, ...] = ()
+    conditions: tuple[Expression, ...] = field(default=(), metadata=NOT_EVALUATED)
     unique: bool = False
     rows: float = 1.0
     lookups: float = 1.0
@@ -89,16 +93,7 @@ class AccessPath:
     @property
     def expressions(self) -> tuple[Expression, ...]:
         """Everything the path evaluates before it can look."""
-        found = [item for item in self.equals if item is not None]
-        found.extend(self.many or ())
-        if self.many_array is not None:
-            found.append(self.many_array)
-        for bound in filter(None, (self.low, self.high)):
-            found.extend((bound.value, *bound.following))
-        found.extend([item.operand for item in self.search])
-        for arm in self.arms:
-            found.extend(arm.expressions)
-        return tuple(found)
+        return tuple(expressions_of(self))
 
     @property
     def ordered(self) -> bool:
@@ -134,7 +129,7 @@ class ColumnCondition:
     operator: str
     values: tuple[Expression, ...]
     array: Expression | None
-    condition: Expression
+    condition: Expression = field(metadata=NOT_EVALUATED)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -149,13 +144,6 @@ class VirtualPath:
     conditions: tuple[ColumnCondition, ...] = ()
     reverse: bool = False
     key: tuple[int, Expression] | None = None
-
-    @property
-    def expressions(self) -> tuple[Expression, ...]:
-        """Everything that is evaluated before the relation is asked."""
-        arrays = [item.array for item in self.conditions if item.array is not None]
-        keys = () if self.key is None else (self.key[1],)
-        return (*[value for item in self.conditions for value in item.values], *arrays, *keys)
 
 
 JoinKind = Literal["inner", "left", "right", "full", "semi", "anti"]

@@ -13,7 +13,7 @@ from typing import Any
 
 def identity(value: Any) -> Hashable:
     """Return a hashable key that two values share only if no SQL expression can tell them apart."""
-    kind = type(value)
+    kind: Any = type(value)
     if kind is Decimal or kind is float:
         return kind, str(value)
     if isinstance(value, list | tuple):

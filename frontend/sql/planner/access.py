@@ -22,6 +22,7 @@ from frontend.sql.executor.key_conversions import BETWEEN_TYPES, OF_PATTERNS, Co
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.physical import AccessPath, Bound, ColumnCondition, InvertedCondition, VirtualPath
 from frontend.sql.plan.walk import conjuncts
+from frontend.sql.planner.negations import inward
 from frontend.sql.planner.probes import Probes
 from frontend.types import oids
 from storage.catalog import Catalog, Index, Table
@@ -134,8 +135,8 @@ def has_subquery(node: object) -> bool:
 
 
 def stripped(expression: logical.Expression) -> logical.Expression:
-    """Without implicit casts that neither equality nor order notices: varchar seen as text, integers made wider."""
-    while isinstance(expression, logical.Cast) and expression.implicit:
+    """Without casts that neither equality nor order notices: varchar seen as text, integers made wider."""
+    while isinstance(expression, logical.Cast):
         operand = expression.operand
         strings = expression.path.method == "binary" and {expression.type, operand.type} <= _STRINGS
         wider = _INTEGER_WIDTHS.get(operand.type, 9) < _INTEGER_WIDTHS.get(expression.type, 0)
@@ -259,7 +260,7 @@ def _expression_binder(table: Table, catalog: Catalog) -> Callable[[str, Any], l
             kind,
             table=table,
         )
-        return bound.expression
+        return walk.rewrite(bound.expression, inward)  # as `rewrite` leaves the conditions of statements
 
     return bind
 
@@ -369,14 +370,15 @@ def _match_call(condition: logical.Call, key: logical.Expression, own: frozenset
         return None
     left, right = condition.arguments
     operator = condition.operator
-    if operator == "~~" and stripped(left) == key and isinstance(right, logical.Constant) and right.value is not None:
-        if "\\" not in right.value or not ENABLED.converted_keys:
-            return _match_like(condition, key, right.value)
     if condition.signature.startswith("starts_with("):
         operator = "^@"
-    if operator in OF_PATTERNS and ENABLED.converted_keys and key.type in _STRINGS and right.type == oids.TEXT:
-        if stripped(left) == key and _independent(right, own):
+    if operator in OF_PATTERNS and stripped(left) == key:
+        if operator == "~~" and isinstance(right, logical.Constant) and right.value and "\\" not in right.value:
+            return _match_like(condition, key, right.value)
+        if key.type in _STRINGS and right.type == oids.TEXT and _independent(right, own) and ENABLED.converted_keys:
             return _Match("pattern", right, condition, exact=False, convert=OF_PATTERNS[operator])
+    if operator == "<>" and key.type == oids.BOOL and left == key and _independent(right, own):
+        return _Match("=", logical.Not(type=oids.BOOL, operand=right), condition)
     if operator not in _FLIPPED:
         return None
     if stripped(left) == key and _independent(right, own):
@@ -415,15 +417,15 @@ def candidates(
         if not has_all_rows(shape, conditions, own, shares):
             continue
         candidate = _line_up(shape, conditions, own, table_rows, shares)
-        if candidate is not None:
+        if candidate is not None and (ENABLED.primary_key_scans if shape.index is None else ENABLED.index_scans):
             found.append(candidate)
     for shape in shares.shapes(scan, inverted=True):
-        if has_all_rows(shape, conditions, own, shares):
+        if has_all_rows(shape, conditions, own, shares) and ENABLED.inverted_index_scans:
             candidate = _search(shape, conditions, own, table_rows)
             if candidate is not None:
                 found.append(candidate)
     for condition in conditions:
-        if _is_or(condition):
+        if _is_or(condition) and ENABLED.or_scans:
             candidate = _either(scan, condition, conditions, table_rows, shares)
             if candidate is not None:
                 found.append(candidate)
@@ -450,7 +452,7 @@ def _is_implied(
     if isinstance(part, logical.NullTest) and part.negated and not part.row:
         matches = [_match(condition, stripped(part.operand), own) for condition in conditions]
         return any(match is not None and match.kind != "null" for match in matches)
-    if isinstance(part, logical.InList):
+    if isinstance(part, logical.InList | logical.Quantified):
         operand, direction = part.operand, "="
     elif isinstance(part, logical.Call) and part.operator in (*_FLIPPED, "<>") and len(part.arguments) == 2:
         operand, direction = part.arguments[0], "=" if part.operator == "<>" else part.operator[0]
@@ -466,7 +468,7 @@ def _is_implied(
         if len(values) <= ARMS_MAX and all(comparable(operand.type, value.type) for value in values):
             tests = [
                 replace(part, operand=value)
-                if isinstance(part, logical.InList)
+                if isinstance(part, logical.InList | logical.Quantified)
                 else replace(part, arguments=(value, part.arguments[1]))
                 for value in values
             ]
@@ -580,7 +582,7 @@ def _line_up(
             only_values = False
             continue
         many = next((match for match in matches if match.kind in ("in", "any")), None)
-        if many is not None:
+        if many is not None and ENABLED.list_scans:
             answered += [many.condition] * many.exact
             used.append(many.condition)
             path = replace(path, many=many.items or None, many_array=many.value, convert=many.convert)
@@ -630,7 +632,7 @@ def _end(
             take(match)
             both = Bound(value=match.value, inclusive=True)
             return replace(path, low=both, high=both), shares.equal(key, match.value)
-        if match.kind == "like":
+        if match.kind == "like" and ENABLED.prefix_scans:
             take(match)
             prefix = logical.Constant(type=oids.TEXT, value=match.prefix)
             return replace(path, prefix=match.prefix), shares.with_prefix(key, prefix, OF_PATTERNS["^@"], PREFIX_SHARE)
@@ -648,7 +650,15 @@ def _end(
     low, high = ends
     if low is not None or high is not None:
         values = [None if end is None else end.value for end in ends]
-        return replace(path, low=low, high=high), shares.between(key, *values, is_indexed=True)
+        share = shares.between(key, *values, is_indexed=True)
+        seconds = [end.following[0] if end is not None and end.following else None for end in ends]
+        if any(seconds) and share <= 2 * shares.equal(
+            key, values[0] or values[1]
+        ):  # within one value of the first column
+            second = shape.expressions[position + 1]
+            assert second is not None
+            share *= shares.between(second, *seconds, is_indexed=True)
+        return replace(path, low=low, high=high), share
     for match in matches:
         if match.kind == "pattern" and match.value is not None and match.convert is not None:
             # Without a prefix the range is the whole index.
@@ -683,7 +693,7 @@ def virtual_key(
     scan: logical.VirtualScan, conditions: Sequence[logical.Expression]
 ) -> tuple[int, logical.Expression] | None:
     """(position of a column, value) of an equality by which the relation can look its rows up; the condition is tested again."""
-    if not scan.relation.is_indexed:
+    if not scan.relation.is_indexed or not ENABLED.catalog_lookups:
         return None
     own = walk.produced_columns(scan)
     for column, position in zip(scan.columns, scan.positions, strict=True):
@@ -724,6 +734,19 @@ def virtual_path(scan: logical.VirtualScan, conditions: Sequence[logical.Express
 # ── order ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
+def varying_keys(
+    scan: logical.Scan, conditions: Sequence[logical.Expression], keys: Sequence[logical.SortKey]
+) -> Sequence[logical.SortKey]:
+    """Return the sort keys without those that a condition holds to one value; all of them if none would be left."""
+    own = walk.produced_columns(scan)
+
+    def is_fixed(key: logical.SortKey) -> bool:
+        matches = [_match(condition, stripped(key.expression), own) for condition in conditions]
+        return any(match is not None and match.kind == "=" for match in matches)
+
+    return (len(keys) > 1 and [key for key in keys if not is_fixed(key)]) or keys
+
+
 def ordered_path(
     scan: logical.Scan,
     shape: KeyShape,
@@ -735,8 +758,9 @@ def ordered_path(
     Leading key columns that equalities fix to one value need not be among the sort keys.
     """
     path = candidate.path if candidate is not None else AccessPath(index=shape.index, key=shape.columns)
-    if not path.ordered:
+    if path.search or path.arms or not (path.ordered or ENABLED.compound_bounds):
         return None
+    path = replace(path, sorts_list=not path.ordered)
     fixed = len(path.equals)
     for reverse in (False, True):
         place = 0

@@ -1,12 +1,13 @@
 """From the bound plan to one that can be compiled: joins ordered, access paths chosen, sorts avoided.
 
 plan(statement, catalog, statistics)
-  rewrite       see rewrite.py
+  rewrite       see rewrite.py; what depends on the values of parameters, see specialization.py
   joins         see joins.py
   each scan     the cheapest path that the conditions allow (access.py)
   order         the order of an index carries through projections, joins, DISTINCT and GROUP BY, so that a LIMIT reads what it shows; or the
                 rows are sorted, of which a LIMIT keeps the first: whichever costs less (estimates.py)
-  min, max      of an indexed column read one row
+  LIMIT         is planned into what it reads, and repeated below unions and windows (limits.py)
+  min, max      of indexed columns read one row each
 """
 
 from __future__ import annotations
@@ -29,6 +30,7 @@ from frontend.sql.plan.physical import (
     VirtualPath,
 )
 from frontend.sql.plan.walk import conjuncts
+from frontend.sql.planner import invariants
 from frontend.sql.planner.access import (
     ENTRY_COST,
     ROW_COST,
@@ -38,11 +40,14 @@ from frontend.sql.planner.access import (
     filtered,
     has_all_rows,
     ordered_path,
+    varying_keys,
     virtual_key,
     virtual_path,
 )
+from frontend.sql.planner.common_tables import streamed
 from frontend.sql.planner.estimates import RECURSION, SMALL_ROWS, reference_to
 from frontend.sql.planner.joins import JoinPlanner, Wish, equalities, is_single, taken_apart, usable
+from frontend.sql.planner.leakproof import is_leakproof
 from frontend.sql.planner.limits import first_rows, row_count, up_to_rank
 from frontend.sql.planner.one_time_filters import with_one_time_filters
 from frontend.sql.planner.probes import Probes, is_known_at_start
@@ -50,6 +55,7 @@ from frontend.sql.planner.rewrite import push, rewrite
 from frontend.sql.planner.specialization import fold_optional_filters, match_index_expressions
 from frontend.sql.planner.statistics import NoStatistics, TableStatistics
 from frontend.types import oids
+from storage import optimizations
 from storage.catalog import Catalog
 from storage.optimizations import ENABLED
 
@@ -81,7 +87,10 @@ def plan(
     if probes is not None:
         rewritten = match_index_expressions(rewritten, planner.index_expressions(), probes)
     physical = planner.physical(rewritten)
-    return replace(statement, plan=planner.finished(physical), cost=planner.cost(physical).total)
+    finished = with_one_time_filters(physical) if planner.has_one_time_filter and ENABLED.one_time_filters else physical
+    if optimizations.check_plans:
+        invariants.check(statement.plan, finished)
+    return replace(statement, plan=finished, cost=planner.cost(physical).total)
 
 
 def _hashed_exists(exists: logical.Exists) -> logical.Expression:
@@ -92,7 +101,7 @@ def _hashed_exists(exists: logical.Exists) -> logical.Expression:
     plan = exists.plan
     while isinstance(plan, logical.Project):
         plan = plan.input
-    if not isinstance(plan, logical.Filter) or walk.is_volatile(plan):
+    if not isinstance(plan, logical.Filter) or walk.is_volatile(plan) or not ENABLED.hashed_exists:
         return exists
     made = frozenset().union(*[produced(item) for item in walk.walk(plan.input) if isinstance(item, logical.Plan)])
     if references(plan.input) - made:
@@ -104,6 +113,8 @@ def _hashed_exists(exists: logical.Exists) -> logical.Expression:
     rest: list[logical.Expression] = []
     for part in conjuncts(plan.condition):
         if references(part) <= made:
+            if operands and not is_leakproof(part):
+                return exists  # it could fail for a row that the equalities before it leave out
             rest.append(part)
             continue
         if not isinstance(part, logical.Call) or not is_plain_equality(part):
@@ -141,7 +152,6 @@ def _hashed_exists(exists: logical.Exists) -> logical.Expression:
             input=filtered(plan.input, rest),
             expressions=tuple([reference_to(column) for column in columns]),
         ),
-        outer=frozenset(),
         comparison=comparison,
         all=False,
     )
@@ -171,10 +181,6 @@ class Planner(JoinPlanner):
         if known is None:
             known = self._planned[key] = self._plan(node), node
         return known[0]
-
-    def finished(self, node: logical.Plan) -> logical.Plan:
-        """Return the physical plan of a statement or subquery with the last touches, which no choice depends on."""
-        return with_one_time_filters(node) if self.has_one_time_filter and ENABLED.one_time_filters else node
 
     def index_expressions(self) -> Iterator[logical.Expression]:
         """Yield the key expressions and predicates of the indexes of all scanned tables."""
@@ -233,12 +239,20 @@ class Planner(JoinPlanner):
                 return None
             if isinstance(expression, logical.Exists) and (member := self._as_membership(expression)) is not None:
                 return member
-            changes: dict[str, Any] = {"plan": self.finished(self.physical(expression.plan))}
+            changes: dict[str, Any] = {"plan": self._subquery(expression)}
             if isinstance(expression, logical.QuantifiedSubquery):
                 changes["operands"] = self.expressions(expression.operands)
             return replace(expression, **changes)
 
         return walk.rewrite(node, inner)
+
+    def _subquery(self, expression: Any) -> logical.Plan:
+        plan: logical.Plan = expression.plan
+        if not isinstance(expression, logical.Exists) or not ENABLED.early_stop or walk.has_effects(plan):
+            return self.physical(plan)
+        while isinstance(plan, logical.Project | logical.Sort | logical.Distinct):
+            plan = plan.input  # EXISTS needs any one row
+        return self._partly(plan, 1.0)
 
     def _as_membership(self, exists: logical.Exists) -> logical.Expression | None:
         before, self._may_look_up = self._may_look_up, False
@@ -248,6 +262,8 @@ class Planner(JoinPlanner):
         return None if member is planned else member
 
     def _with(self, node: logical.With) -> logical.Plan:
+        if ENABLED.early_stop and (without := streamed(node)) is not None:
+            return self.physical(without)
         ctes = []
         for cte in node.ctes:
             plan_ = self.physical(cte.plan)
@@ -265,8 +281,8 @@ class Planner(JoinPlanner):
         if isinstance(node.input, logical.Join):
             return self.join_tree(node.input, conditions)
         source = self.physical(node.input)
-        cut = up_to_rank(node.input, conditions) if ENABLED.limit_pushdown else None
-        if cut is not None and not walk.is_volatile(node):
+        cut = up_to_rank(node.input, conditions) if ENABLED.repeated_limits else None
+        if cut is not None and not walk.has_effects(node):
             source = self._cheapest([source, self.physical(cut)], None)
         return filtered(source, self.expressions(tuple(conditions)))
 
@@ -298,10 +314,21 @@ class Planner(JoinPlanner):
         if not outer or (best is not None and any(item is part for item in best.answered for part in outer)):
             return None
         outside = frozenset().union(*[_from_outside(part, own) for part in outer])
-        values, keys, types, rest = equalities(outer, outside, own)
-        if not keys or walk.is_volatile(tuple(conditions)):
+        if walk.is_volatile(tuple(conditions)) or not ENABLED.hash_lookups:
             return None
-        inside = [part for part in conditions if not any(part is item for item in outer)]
+        # The hash table is built from rows that no outer row may ask for. So an expression that can fail is evaluated
+        # there only if no condition that was to protect it has to wait for the look-up.
+        inside: list[logical.Expression] = []
+        keyed: list[logical.Expression] = []
+        rest: list[logical.Expression] = []
+        for part in conditions:
+            is_outer = any(part is item for item in outer)
+            key = equalities([part], outside, own)[1] if is_outer else []
+            is_safe = not (keyed or rest) or is_leakproof(key[0] if key else part)
+            (rest if not is_safe or (is_outer and not key) else keyed if key else inside).append(part)
+        if not keyed:
+            return None
+        values, keys, types, _ = equalities(keyed, outside, own)
         found = HashLookup(
             columns=scan.columns,
             input=self._scan(scan, inside),
@@ -319,12 +346,12 @@ class Planner(JoinPlanner):
         answered: Sequence[logical.Expression],
     ) -> logical.Plan:
         rest = [condition for condition in conditions if not any(condition is item for item in answered)]
-        found = replace(scan, path=self._planned_path(path), repeated=self._repeated(scan))
+        found = replace(scan, path=self.expressions(path), repeated=self._repeated(scan))
         return filtered(found, self.expressions(tuple(rest)))
 
     def _repeated(self, scan: logical.Scan) -> frozenset[int]:
         """The numeric attributes of a large table whose values it is worth to keep (`executor/stored_numbers.py`)."""
-        if self.statistics.rows(scan.table) < SMALL_ROWS:
+        if self.statistics.rows(scan.table) < SMALL_ROWS or not ENABLED.numeric_cache:
             return frozenset()
         numbers = [
             attribute
@@ -335,26 +362,6 @@ class Planner(JoinPlanner):
         return frozenset(
             [attribute for attribute, column in known if column is not None and column.distinct < VALUES_MAX]
         )
-
-    def _planned_path(self, path: AccessPath) -> AccessPath:
-        changes: dict[str, Any] = {}
-        if path.equals:
-            changes["equals"] = tuple([None if item is None else self.expressions(item) for item in path.equals])
-        if path.many is not None:
-            changes["many"] = self.expressions(path.many)
-        if path.many_array is not None:
-            changes["many_array"] = self.expressions(path.many_array)
-        if path.search:
-            changes["search"] = tuple([replace(item, operand=self.expressions(item.operand)) for item in path.search])
-        if path.arms:
-            changes["arms"] = tuple([self._planned_path(arm) for arm in path.arms])
-        for name in ("low", "high"):
-            bound = getattr(path, name)
-            if bound is not None:
-                changes[name] = replace(
-                    bound, value=self.expressions(bound.value), following=self.expressions(bound.following)
-                )
-        return replace(path, **changes)
 
     def _best(self, scan: logical.Scan, conditions: Sequence[logical.Expression]) -> Candidate | None:
         rows = self.statistics.rows(scan.table)
@@ -394,7 +401,7 @@ class Planner(JoinPlanner):
     def _limit(self, node: logical.Limit) -> logical.Plan:
         source = node.input
         # A projection does not change how many rows there are: below the limit's place it is computed for fewer.
-        if isinstance(source, logical.Project) and not walk.is_volatile(source.expressions):
+        if isinstance(source, logical.Project) and not walk.is_volatile(source.expressions) and ENABLED.limit_pushdown:
             inner = replace(node, columns=source.input.columns, input=source.input)
             return replace(source, input=self._limit(inner), expressions=self.expressions(source.expressions))
         count, offset = self.expressions(node.count), self.expressions(node.offset)
@@ -404,7 +411,7 @@ class Planner(JoinPlanner):
         elif not node.with_ties:
             planned = self._sort(source, wanted)
         else:
-            planned = self._sort(source, wanted) if ENABLED.limit_pushdown else self._others(source)
+            planned = self._sort(source, wanted) if ENABLED.early_stop else self._others(source)
             keys = self.expressions(source.keys)
             if not isinstance(planned, logical.Sort) or planned.keys != keys:  # the limit finds its ties by these
                 planned = PresortedSort(columns=source.columns, input=planned, keys=keys, presorted=len(keys))
@@ -416,7 +423,7 @@ class Planner(JoinPlanner):
 
     def _cut(self, node: logical.Limit) -> logical.Plan | None:
         """Plan the input of a LIMIT with that limit repeated further down (`limits`); None where it cannot be."""
-        if node.count is None or node.with_ties or not ENABLED.limit_pushdown:
+        if node.count is None or node.with_ties or not ENABLED.repeated_limits:
             return None
         source = node.input
         count = node.count if node.offset is None else row_count([node.count, node.offset])
@@ -425,9 +432,9 @@ class Planner(JoinPlanner):
         if isinstance(source, logical.Sort):
             inner = first_rows(source.input, source.keys, count)
             cut = None if inner is None else replace(source, input=inner)
-            return None if cut is None or walk.is_volatile(source) else self._others(cut)
+            return None if cut is None or walk.has_effects(source) else self._others(cut)
         inner = first_rows(source, (), count)
-        return None if inner is None or walk.is_volatile(source) else self.physical(inner)
+        return None if inner is None or walk.has_effects(source) else self.physical(inner)
 
     def _rows_for(self, node: logical.Plan, source: logical.Plan, wanted: float | None) -> float | None:
         """Estimate how many rows of its input a node needs to produce `wanted` rows."""
@@ -447,7 +454,7 @@ class Planner(JoinPlanner):
         if wanted is None:
             return whole
         plans = [filtered(each, self.expressions(tuple(conditions))) for each in self._group_by_group(joined, wanted)]
-        if ENABLED.limit_pushdown:
+        if ENABLED.early_stop:
             plans += self._streamed(source, wanted)
         return self._cheapest([whole, *plans], wanted)
 
@@ -455,6 +462,8 @@ class Planner(JoinPlanner):
         """Return plans of a node that passes rows on as they come, with its inputs planned for their first rows."""
         if isinstance(node, logical.Sort):
             return [self._sort(node, wanted)]
+        if isinstance(node, logical.Limit) and node.count is None and not node.with_ties:
+            return [self._others(node, self._partly(node.input, wanted))]
         if isinstance(node, logical.SetOperation) and node.operation == "union":
             return [replace(node, left=self._partly(node.left, wanted), right=self._partly(node.right, wanted))]
         if not isinstance(
@@ -479,7 +488,7 @@ class Planner(JoinPlanner):
             rows = wanted * self.rows(self.physical(node.input)) / max(self.rows(node), 1.0)
             inner = self._sort(node.input, rows)
             plans.append(replace(node, input=inner, on=self.expressions(node.on)))
-        elif isinstance(node, logical.Window) and ENABLED.limit_pushdown:
+        elif isinstance(node, logical.Window) and ENABLED.early_stop:
             for item in node.partition_by[:GROUP_KEYS_TRIED]:
                 plans.append(self._ordered_window(node, [logical.SortKey(expression=item)], wanted))
         return [plan for plan in plans if plan is not None]
@@ -496,7 +505,7 @@ class Planner(JoinPlanner):
             if ordered is None:
                 continue
             if count < len(keys):
-                if wanted is None:
+                if wanted is None or not ENABLED.incremental_sort:
                     break
                 ordered = PresortedSort(columns=node.columns, input=ordered, keys=keys, presorted=count)
             elif wanted is not None and walk.is_volatile(node.input):
@@ -523,9 +532,15 @@ class Planner(JoinPlanner):
             return None if inner is None else replace(source, input=inner)
         if isinstance(source, logical.Aggregate):
             return self._ordered_groups(source, keys, wanted)
-        if wanted is not None and ENABLED.limit_pushdown:
+        if wanted is not None and ENABLED.early_stop:
             if isinstance(source, logical.Window):
                 return self._ordered_window(source, keys, wanted)
+            if isinstance(source, logical.ProjectSet) and not walk.is_volatile(source.expressions):
+                computed = dict(zip([column.id for column in source.columns], source.expressions, strict=True))
+                below = _with_replaced(keys, computed)
+                if not any(isinstance(item, logical.SetReturningCall) for item in walk.walk(tuple(below))):
+                    inner = self._ordered(source.input, below, wanted)
+                    return None if inner is None else self._others(source, inner)
             sort = source.input if isinstance(source, logical.Distinct) else source
             if isinstance(sort, logical.Sort) and sort.keys[: len(keys)] == tuple(keys):
                 return self._partly(source, wanted)
@@ -537,7 +552,7 @@ class Planner(JoinPlanner):
             return self._ordered_join(scan, conditions, keys, wanted)
         if isinstance(scan, logical.VirtualScan):
             return self._ordered_virtual(scan, conditions, keys)
-        if isinstance(scan, logical.Scan):
+        if isinstance(scan, logical.Scan) and ENABLED.ordered_scans:
             return self._ordered_scan(scan, conditions, keys, wanted)
         if conditions:
             inner = self._ordered(scan, keys, self._rows_for(source, scan, wanted))
@@ -548,7 +563,7 @@ class Planner(JoinPlanner):
         self, node: logical.Window, keys: Sequence[logical.SortKey], wanted: float
     ) -> logical.Plan | None:
         """Compute a window one partition after the other, in the order of keys that it is partitioned by."""
-        if not all(key.expression in node.partition_by for key in keys) or walk.is_volatile(node):
+        if not all(key.expression in node.partition_by for key in keys) or walk.has_effects(node):
             return None
         inner = self._ordered(node.input, keys, wanted)
         if inner is None:
@@ -582,6 +597,7 @@ class Planner(JoinPlanner):
     ) -> logical.Plan | None:
         rows = self.statistics.rows(scan.table)
         found = {id(item.path.index): item for item in candidates(scan, conditions, rows, self) if not item.path.arms}
+        keys = varying_keys(scan, conditions, keys)
         plans = []
         for shape in self.shapes(scan):
             if not has_all_rows(shape, conditions, produced(scan), self):
@@ -590,7 +606,7 @@ class Planner(JoinPlanner):
             path = ordered_path(scan, shape, keys, candidate)
             if path is None:
                 continue
-            if path.full:
+            if candidate is None:
                 path = replace(path, rows=rows)
             answered = candidate.answered if candidate is not None else shape.predicate
             plans.append(self.with_path(scan, conditions, path, answered))
@@ -650,7 +666,7 @@ class Planner(JoinPlanner):
         self, node: logical.Aggregate, keys: Sequence[logical.SortKey], wanted: float | None
     ) -> logical.Plan | None:
         """Groups that are complete when the next one begins, since the rows come in the order of their keys."""
-        if node.grouping_sets is not None or not node.keys:
+        if node.grouping_sets is not None or not node.keys or not ENABLED.ordered_groups:
             return None
         places = {column.id: place for place, column in enumerate(node.columns[: len(node.keys)])}
         wanted_keys = [key.expression for key in keys]
@@ -674,7 +690,7 @@ class Planner(JoinPlanner):
         whole = self._others(node)
         if node.keys or node.grouping_sets is not None or not 0 < len(node.aggregates) <= EXTREMES_MAX:
             return whole
-        if len(node.aggregates) > 1 and not ENABLED.several_extremes:
+        if not ENABLED.min_max_scans or (len(node.aggregates) > 1 and walk.has_effects(node)):
             return whole
         joined: logical.Plan | None = None
         for column, call in zip(node.columns, node.aggregates, strict=True):
@@ -693,7 +709,7 @@ class Planner(JoinPlanner):
     def _first_value(self, source: logical.Plan, call: logical.AggregateCall) -> logical.Plan | None:
         """Plan a few rows of `source` that include the result of min or max; None for other aggregates."""
         descending = _EXTREMES.get(call.signature.split("(", 1)[0])
-        if descending is None or call.filter is not None or call.order_by or walk.is_volatile((source, call)):
+        if descending is None or call.filter is not None or call.order_by or walk.is_volatile(call):
             return None
         argument = call.arguments[0]
         present = logical.NullTest(type=oids.BOOL, operand=argument, negated=True)
@@ -705,8 +721,8 @@ class Planner(JoinPlanner):
             ordered = self._ordered(source, [either], 1.0)
             if ordered is not None:
                 return logical.Limit(columns=source.columns, input=ordered, count=one, offset=None)
-        cut = first_rows(source, [key], one) if ENABLED.limit_pushdown else None
-        return None if cut is None else self.physical(cut)
+        cut = first_rows(source, [key], one) if ENABLED.repeated_limits else None
+        return None if cut is None or walk.has_effects(cut) else self.physical(cut)
 
 
 def _from_outside(condition: logical.Expression, own: frozenset[int]) -> frozenset[int]:

@@ -136,7 +136,7 @@ class JoinPlanner(Estimates):
         self, node: logical.Join, conditions: Sequence[logical.Expression], wanted: float | None = None
     ) -> logical.Plan:
         """A join with all that it joins, under conditions. `wanted`: so many rows will be asked for; None: all."""
-        if not joins_each_once(node, self.catalog):
+        if not joins_each_once(node, self.catalog) or not ENABLED.join_reordering:
             joined = self._outer_join(node, wanted)
             return filtered(joined, self.expressions(tuple(conditions)))
         relations, parts, fixed = taken_apart(node, conditions, self.catalog)
@@ -153,7 +153,7 @@ class JoinPlanner(Estimates):
                 best, least = plan, cost
         assert best is not None
         if least > SEARCHED_COST_MIN and FEW_RELATIONS <= len(relations) <= SEARCHED_RELATIONS_MAX:
-            best = self._searched(relations, parts, wish, least) or best
+            best = (self._searched(relations, parts, wish, least) if ENABLED.join_search else None) or best
         return filtered(best, self.expressions(tuple(fixed)))
 
     def join_in_order(
@@ -292,7 +292,7 @@ class JoinPlanner(Estimates):
         ):
             return None
         _, keys, _, residual = equalities(conditions, produced(left), produced(right))
-        if not keys or residual or walk.is_volatile((left, right, tuple(conditions))):
+        if not keys or residual or walk.has_effects((left, right, tuple(conditions))):
             return None
         return logical.Distinct(columns=right.columns, input=right, on=tuple(keys))
 
@@ -314,7 +314,7 @@ class JoinPlanner(Estimates):
         planned_right = self.physical(right)
         rows = self.joined(kind, left, planned_right, conditions)
         plans = [self._joined_in_memory(kind, left, planned_right, conditions, columns, wish)]
-        if kind in ("inner", "left", "semi", "anti"):
+        if kind in ("inner", "left", "semi", "anti") and ENABLED.index_joins:
             looped = self._index_loop(kind, left, right, conditions, columns)
             if looped is None and self._is_worth_a_loop(self.rows(left) * wish.part, planned_right):
                 looped = self._subplan_loop(kind, left, right, conditions, columns)
@@ -333,7 +333,7 @@ class JoinPlanner(Estimates):
         columns: tuple[logical.Column, ...],
         wish: Wish,
     ) -> logical.Plan:
-        if kind == "inner":
+        if kind == "inner" and ENABLED.lateral_flattening:
             flat = self._without_lateral(left, right, conditions, columns, wish)
             if flat is not None:
                 return flat
@@ -357,7 +357,7 @@ class JoinPlanner(Estimates):
         left_keys, right_keys, types, residual = equalities(conditions, left_ids, right_ids)
         may_swap = kind == "inner" and not wish.ordered and wish.part == 1.0
         left_rows, right_rows = self.rows(left), self.rows(right)
-        if not left_keys:
+        if not left_keys or not (ENABLED.hash_joins or kind == "full"):
             condition = conjunction(self.expressions(tuple(conditions)))
             if kind == "full" and condition is not None and references(condition) & (left_ids | right_ids):
                 raise SqlError(
@@ -378,7 +378,9 @@ class JoinPlanner(Estimates):
             right_keys=self.expressions(tuple(right_keys)),
             key_types=tuple(types),
             residual=conjunction(self.expressions(tuple(residual))),
-            unique=kind not in ("right", "full") and is_unique(right, right_keys, self.catalog),
+            unique=ENABLED.unique_joins
+            and kind not in ("right", "full")
+            and is_unique(right, right_keys, self.catalog),
         )
 
     def _without_lateral(
@@ -492,7 +494,7 @@ def joins_each_once(node: logical.Plan, catalog: Catalog | None) -> bool:
         return False
     if node.kind == "inner":
         return True
-    if references(node.right) & produced(node.left):
+    if references(node.right) & produced(node.left) or not ENABLED.unique_joins:
         return False
     _, keys, _, _ = equalities(conjuncts(node.condition), produced(node.left), produced(node.right))
     return bool(keys) and is_unique(node.right, keys, catalog)
@@ -542,6 +544,7 @@ def equalities(
             isinstance(condition, logical.Call)
             and is_plain_equality(condition)
             and hashable(condition.arguments[0].type)
+            and not walk.is_volatile(condition)
         ):
             first, second = condition.arguments
             used = references(first), references(second)

@@ -11,6 +11,7 @@ from functools import cache
 from frontend.builtin import facts
 from frontend.builtin.catalogue import proc_by_signature
 from frontend.sql.plan import logical, walk
+from frontend.sql.planner.probes import is_known_at_start
 from frontend.types import oids
 from frontend.types.casts import CastPath
 from storage.type_forms import form_of
@@ -41,19 +42,28 @@ def _leakproof_functions() -> frozenset[int]:
 
 def is_leakproof(condition: logical.Expression) -> bool:
     """Whether the condition may be evaluated for rows that the statement must not see."""
-    for item in walk.walk(condition):
-        if isinstance(item, logical.Call):
-            compares = item.operator in COMPARISONS and all(
-                form_of(part.type) < oids.FIRST_USER_OID for part in item.arguments
-            )
-            if not (compares or item.proc_oid in _leakproof_functions()):
-                return False
-        elif isinstance(item, logical.Cast):
-            if not _is_leakproof_cast(item.path):
-                return False
-        elif not isinstance(item, _PLAIN):
-            return False
-    return True
+    return not any(map(may_leak, walk.walk(condition)))
+
+
+def stable_operand(condition: logical.Expression) -> logical.Expression | None:
+    """Return the operand without columns of a comparison that is otherwise leakproof, as in `at > now() - $1`."""
+    if isinstance(condition, logical.Call) and len(condition.arguments) == 2 and not may_leak(condition):
+        for column, value in (condition.arguments, condition.arguments[::-1]):
+            if walk.free_columns(column) and is_leakproof(column) and is_known_at_start(value):
+                return value
+    return None
+
+
+def may_leak(node: object) -> bool:
+    """Tell whether this very node can fail, or reveal its operands in another way than by its result."""
+    if isinstance(node, logical.Call):
+        compares = node.operator in COMPARISONS and all(
+            form_of(part.type) < oids.FIRST_USER_OID for part in node.arguments
+        )
+        return not (compares or node.proc_oid in _leakproof_functions())
+    if isinstance(node, logical.Cast):
+        return not _is_leakproof_cast(node.path)
+    return not isinstance(node, _PLAIN)
 
 
 def _is_leakproof_cast(path: CastPath) -> bool:

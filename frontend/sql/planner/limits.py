@@ -81,14 +81,14 @@ def _arm(
 
 def _top(
     node: logical.Plan, keys: Sequence[logical.SortKey], count: logical.Expression, *, with_ties: bool
-) -> logical.Plan:
+) -> logical.Limit:
     if keys:
         node = logical.Sort(columns=node.columns, input=node, keys=tuple(keys))
     return logical.Limit(columns=node.columns, input=node, count=count, offset=None, with_ties=with_ties and bool(keys))
 
 
 def _first_of_window(
-    node: logical.Window, keys: Sequence[logical.SortKey], count: logical.Expression
+    node: logical.Window, keys: Sequence[logical.SortKey], count: logical.Expression, *, counts_peers_once: bool = False
 ) -> logical.Plan | None:
     """Cut the input of a window without partitions.
 
@@ -99,7 +99,10 @@ def _first_of_window(
     if ahead is None or node.partition_by or tuple(keys) not in ((), node.order_by):
         return None
     total = row_count([count, *ahead])
-    return None if total is None else replace(node, input=_top(node.input, node.order_by, total, with_ties=True))
+    if total is None:
+        return None
+    first = _top(node.input, node.order_by, total, with_ties=True)
+    return replace(node, input=replace(first, counts_peers_once=counts_peers_once))
 
 
 def _rows_ahead(node: logical.Window) -> list[logical.Expression] | None:
@@ -124,19 +127,21 @@ def _rows_ahead(node: logical.Window) -> list[logical.Expression] | None:
 
 
 def up_to_rank(node: logical.Plan, conditions: Sequence[logical.Expression]) -> logical.Plan | None:
-    """Cut the input of a window whose row_number() or rank() the conditions bound; None if they do not."""
+    """Cut the input of a window whose row number or rank the conditions bound; None if they do not."""
     if not isinstance(node, logical.Window):
         return None
     calls = zip(node.columns[len(node.columns) - len(node.calls) :], node.calls, strict=True)
-    names = ("row_number(", "rank(") if node.order_by else ("row_number(",)  # without an order all rows have rank 1
-    ranks = {column.id for column, call in calls if call.signature.startswith(names)}
+    names = {column.id: call.signature.partition("(")[0] for column, call in calls}
     for condition in conditions:
         if not isinstance(condition, logical.Call) or len(condition.arguments) != 2:
             continue
         left, right = condition.arguments
         for rank, bound, operators in ((left, right, ("=", "<", "<=")), (right, left, ("=", ">", ">="))):
             rank = stripped(rank)
-            is_rank = isinstance(rank, logical.ColumnRef) and rank.id in ranks
-            if is_rank and condition.operator in operators and bound.type in (oids.INT2, oids.INT4, oids.INT8):
-                return _first_of_window(node, (), bound)
+            name = names.get(rank.id) if isinstance(rank, logical.ColumnRef) else None
+            if condition.operator not in operators or bound.type not in (oids.INT2, oids.INT4, oids.INT8):
+                continue
+            # Without an order all rows have rank 1.
+            if name == "row_number" or (name in ("rank", "dense_rank") and node.order_by):
+                return _first_of_window(node, (), bound, counts_peers_once=name == "dense_rank")
     return None

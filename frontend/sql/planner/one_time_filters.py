@@ -6,6 +6,7 @@ Precondition: the condition is not volatile. It may be moved above a security ba
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import Any
 
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.physical import HashJoin, NestedLoop, OneTimeFilter
@@ -20,7 +21,7 @@ def is_one_time(condition: logical.Expression) -> bool:
 
 def with_one_time_filters(plan: logical.Plan) -> logical.Plan:
     """Return a physical plan with such conditions lifted above the scans and joins that they make unnecessary."""
-    return walk.rewrite_plans(plan, _lifted)
+    return walk.rewrite_plans(plan, _lifted, subqueries=True)
 
 
 def _lifted(node: logical.Plan) -> logical.Plan:
@@ -29,7 +30,8 @@ def _lifted(node: logical.Plan) -> logical.Plan:
         source = getattr(node, name)
         if isinstance(source, OneTimeFilter):
             conditions += walk.conjuncts(source.condition)
-            node = replace(node, **{name: source.input})
+            changes: dict[str, Any] = {name: source.input}
+            node = replace(node, **changes)
     if isinstance(node, logical.Filter) and not isinstance(node.input, logical.OneRow):
         once, others = split(walk.conjuncts(node.condition), is_one_time)
         if once:

@@ -21,14 +21,6 @@ from frontend.types import oids
 def fold_optional_filters(plan: logical.Plan, probes: Probes) -> logical.Plan:
     """Return the bound plan with the known alternatives of its conditions replaced by their values."""
 
-    def in_subquery(expression: logical.Expression) -> logical.Expression | None:
-        if not isinstance(expression, walk.SUBQUERIES):
-            return None
-        folded = fold_optional_filters(expression.plan, probes)
-        if folded is expression.plan:
-            return expression
-        return dataclasses.replace(expression, plan=folded, outer=walk.free_columns(folded))
-
     def in_node(node: logical.Plan) -> logical.Plan:
         if not isinstance(node, logical.Filter | logical.Join) or node.condition is None:
             return node
@@ -37,7 +29,7 @@ def fold_optional_filters(plan: logical.Plan, probes: Probes) -> logical.Plan:
         folded = _folded(node.condition, probes)
         return node if folded is node.condition else dataclasses.replace(node, condition=folded)
 
-    return walk.rewrite_plans(walk.rewrite(plan, in_subquery), in_node)
+    return walk.rewrite_plans(plan, in_node, subqueries=True)
 
 
 def _folded(condition: logical.Expression, probes: Probes) -> logical.Expression:
@@ -95,7 +87,7 @@ def _unify(given: Any, pattern: Any, pairs: list[tuple[logical.Expression, logic
     return type(given) is type(pattern) and all(
         _unify(getattr(given, field.name), getattr(pattern, field.name), pairs)
         for field in dataclasses.fields(given)
-        if field.compare and field.name != "implicit"  # the catalog writes casts out
+        if field.compare
     )
 
 

@@ -100,9 +100,8 @@ class Statistics:
             return asked[1]
         found = self._newest(table, snapshot)
         self._asked[table.storage] = snapshot, found
-        if asked is not None and found is not None and found is not asked[1]:  # ANALYZE has run, at any node
-            if asked[1] is None or _differs(asked[1], found):
-                self._renew()
+        if asked is not None and found is not asked[1] and _differs(asked[1], found):  # ANALYZE has run, at any node
+            self._renew()
         return found
 
     def _newest(self, table: Table, snapshot: int) -> Analysis | None:
@@ -158,7 +157,7 @@ class Statistics:
         self._asked.pop(table.storage, None)
         self._looked_at[table.storage] = changes
         self._looks[table.storage] = self._looks.get(table.storage, (0, 0))[0] + 1, time.time_ns()
-        if before is None or _differs(before, analysis):
+        if _differs(before, analysis):
             self._renew()
 
     def rows(self, table: Table) -> float:
@@ -204,9 +203,9 @@ class Statistics:
                 del self._columns[storage, attribute]
 
 
-def _differs(before: Analysis, after: Analysis) -> bool:
+def _differs(before: Analysis | None, after: Analysis | None) -> bool:
     """Whether a plan might be another one with what is known now."""
-    if before.columns.keys() != after.columns.keys():
+    if before is None or after is None or before.columns.keys() != after.columns.keys():
         return True
     for number, column in after.columns.items():
         old = before.columns[number]

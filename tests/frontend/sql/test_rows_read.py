@@ -87,7 +87,9 @@ def with_parameters(text: str) -> tuple[str, list[bytes | None]]:
 def comparable(text: str, rows: list[Any]) -> object:
     if text.endswith("-- any"):
         return len(rows)
-    return rows if re.search(r"ORDER BY [^()]*( LIMIT .*)?$", _VALUE.sub("", text)) else sorted(rows, key=str)
+    while "(" in text:
+        text = re.sub(r"\([^()]*\)", "", text)
+    return rows if "ORDER BY" in text else sorted(rows, key=str)
 
 
 @pytest.mark.parametrize("shape", shapes(), ids=lambda shape: shape[:150])
