@@ -10,12 +10,13 @@ from collections.abc import Callable
 from decimal import Decimal
 from typing import Any
 
+from frontend.sql.compiler import key_conversions
 from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline, references
 from frontend.sql.compiler.source import Binding, Scope
-from frontend.sql.executor import inverted, key_conversions, operators, ranges, row_hints, spilling
+from frontend.sql.executor import inverted, operators, ranges, row_hints, spilling
 from frontend.sql.executor.stored_numbers import stored_numbers
 from frontend.sql.plan import logical
-from frontend.sql.plan.physical import AccessPath, Bound
+from frontend.sql.plan.physical import AccessPath, Bound, Conversion
 from frontend.types import oids
 from frontend.types.registry import hash_key
 from storage.keys import column_encoder, prefix, successor
@@ -477,7 +478,7 @@ def _bound(pipe: Pipeline, bound: Bound | None, pick: Callable[..., Any], scope:
     return code if bound.convert is None else _converted(pipe, pick, bound.convert, code)
 
 
-def _converted(pipe: Pipeline, pick: Callable[..., Any], convert: key_conversions.Conversion, code: str) -> str:
+def _converted(pipe: Pipeline, pick: Callable[..., Any], convert: Conversion, code: str) -> str:
     bind = pipe.module.bind
     return f"{bind(pick, pick.__name__)}({bind(convert, 'convert')}, {pipe.function.need('context')}, {code})"
 

@@ -15,7 +15,6 @@ from hashlib import blake2b
 from struct import Struct
 from typing import Any
 
-from frontend.sql.executor.key_conversions import UNBOUNDED
 from storage.keys import KeyColumn, column_encoder, key_encoder, successor
 
 INTEGER_RANGES: dict[int, tuple[int, int]] = {
@@ -26,6 +25,9 @@ INTEGER_RANGES: dict[int, tuple[int, int]] = {
 }
 
 Range = tuple[bytes, bytes]
+
+UNBOUNDED = object()
+"""In place of the upper bound of a range, where it turns out at run time that there is none."""
 
 
 def integer_packer(storage_id: int, column: KeyColumn) -> tuple[Callable[..., bytes], int] | None:

@@ -7,8 +7,9 @@ aggregates without keys, sub-generators).
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from dataclasses import field
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING, Any, Literal
 
 from frontend.sql.plan.logical import Aggregate, Expression, Plan, Scan, Sort, Window
 from frontend.sql.plan.walk import NOT_EVALUATED, expressions_of
@@ -16,11 +17,14 @@ from frontend.sql.plan.walk import NOT_EVALUATED, expressions_of
 if TYPE_CHECKING:
     from dataclasses import dataclass
 
-    from frontend.sql.executor.key_conversions import Conversion
+    from frontend.context import Context
     from storage.catalog import Index
     from storage.keys import KeyColumn
 else:
     from frontend.sql.plan.dataclass import dataclass
+
+Conversion = Callable[["Context", Any], Sequence[Any]]
+"""From a compared value to values of a key column's type (`compiler.key_conversions`)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -28,7 +32,7 @@ class Bound:
     """One side of a range over a key column: `value` is compared with the column's own type.
 
     Attributes:
-        convert: turns the value into one of that type first (`executor.key_conversions`).
+        convert: turns the value into one of that type first.
         following: values of the next key columns, from a row comparison.
     """
 

@@ -1,9 +1,10 @@
 """Access paths: which index, which part of it, and which conditions that answers.
 
 A condition counts for a key column when it compares the column (or the index's expression, structurally equal) with something
-that does not depend on the scanned row: `=`, `<` and their kin of the column's own type (integer widths may differ), IN lists,
-= ANY (array), IS NULL, IS NOT NULL, LIKE with a constant prefix, a boolean column by itself. For each index the conditions are
-lined up with its key: equalities first, then one list of values, or one range. What the path answers exactly is not tested again.
+that does not depend on the scanned row: `=`, `<` and their kin of a type in the column's operator family, IN lists,
+= ANY (array), IS NULL, IS NOT NULL, a pattern with a fixed prefix, a boolean column by itself. For each index the conditions are
+lined up with its key: equalities first, then one list of values, then one range.
+What the path answers exactly is not tested again.
 
     cost     rows read × (0.5 from the table itself, 3 through an index: each entry costs a point read)
 """
@@ -17,10 +18,11 @@ from typing import Any, Protocol
 from frontend.context import plain_context
 from frontend.errors import SqlError
 from frontend.sql.compiler.expressions import hashable
+from frontend.sql.compiler.key_conversions import BETWEEN_TYPES, OF_PATTERNS
 from frontend.sql.executor.inverted import operator_class
-from frontend.sql.executor.key_conversions import BETWEEN_TYPES, OF_PATTERNS, Conversion
+from frontend.sql.executor.key_types import is_alike
 from frontend.sql.plan import logical, walk
-from frontend.sql.plan.physical import AccessPath, Bound, ColumnCondition, InvertedCondition, VirtualPath
+from frontend.sql.plan.physical import AccessPath, Bound, ColumnCondition, Conversion, InvertedCondition, VirtualPath
 from frontend.sql.plan.walk import conjuncts
 from frontend.sql.planner.negations import inward
 from frontend.sql.planner.probes import Probes
@@ -44,10 +46,8 @@ ENTRY_COST = 3.0
 SEEK_COST = 4.0
 
 _FLIPPED = {"=": "=", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
-_INTEGERS = frozenset([oids.INT2, oids.INT4, oids.INT8])
 _INTEGER_WIDTHS = {oids.INT2: 2, oids.INT4: 4, oids.INT8: 8}
 _STRINGS = frozenset([oids.TEXT, oids.VARCHAR])
-_FAMILIES = (_INTEGERS, _STRINGS | {oids.NAME}, frozenset([oids.FLOAT4, oids.FLOAT8]))
 
 
 class Shares(Protocol):
@@ -282,14 +282,9 @@ class _Match:
     following: tuple[tuple[logical.Expression, logical.Expression], ...] = ()  # (column, value) of a row comparison
 
 
-def comparable(key_type: int, value_type: int) -> bool:
-    """Check whether a value can be encoded and compared as a key of the other type without a conversion."""
-    return key_type == value_type or any(key_type in types and value_type in types for types in _FAMILIES)
-
-
 def _typed(match: _Match, key: logical.Expression, value_type: int) -> _Match | None:
     """Return the match of a comparison with values of a type, with the conversion that it needs; None without one."""
-    if comparable(key.type, value_type):
+    if is_alike(key.type, value_type):
         return match
     convert = BETWEEN_TYPES.get((key.type, value_type))
     if convert is None or not ENABLED.converted_keys:
@@ -319,7 +314,7 @@ def _match(condition: logical.Expression, key: logical.Expression, own: frozense
         if stripped(condition.operand) != key or not _plain_comparison(condition.comparison):
             return None
         kind = condition.items[0].type
-        if not all(_independent(item, own) and comparable(kind, item.type) for item in condition.items):
+        if not all(_independent(item, own) and is_alike(kind, item.type) for item in condition.items):
             return None
         return _typed(_Match("in", None, condition, items=condition.items), key, kind)
     if isinstance(condition, logical.Quantified) and not condition.all:
@@ -352,7 +347,7 @@ def _match_row(condition: logical.RowComparison, key: logical.Expression, own: f
     if stripped(columns[0]) != key or not _independent(values[0], own) or not hashable(key.type):
         return None
     following: tuple[tuple[logical.Expression, logical.Expression], ...] = ()
-    if ENABLED.compound_bounds and comparable(key.type, values[0].type) and _independent(values, own):
+    if ENABLED.compound_bounds and is_alike(key.type, values[0].type) and _independent(values, own):
         following = tuple(zip(columns[1:], values[1:], strict=True))
     return _typed(_Match(operator, values[0], condition, exact=False, following=following), key, values[0].type)
 
@@ -465,7 +460,7 @@ def _is_implied(
         if match is None or not match.exact or not (match.kind in ("=", "in") or match.kind[0] == direction):
             continue
         values = match.items if match.value is None else (match.value,)
-        if len(values) <= ARMS_MAX and all(comparable(operand.type, value.type) for value in values):
+        if len(values) <= ARMS_MAX and all(is_alike(operand.type, value.type) for value in values):
             tests = [
                 replace(part, operand=value)
                 if isinstance(part, logical.InList | logical.Quantified)
@@ -536,7 +531,7 @@ def _search(
             operator = condition.operator
             if stripped(left) != expression:
                 left, right, operator = right, left, _COMMUTED.get(operator, "")
-            if operator == "=" and not comparable(expression.type, right.type):
+            if operator == "=" and not is_alike(expression.type, right.type):
                 continue
             if operator in known and stripped(left) == expression and _independent(right, own):
                 found.append(InvertedCondition(part=part, operator=operator, operand=right))
@@ -680,7 +675,7 @@ def _following(match: _Match, shape: KeyShape, position: int) -> tuple[logical.E
     rest = zip(match.following, shape.expressions[position + 1 :], shape.columns[position + 1 :], strict=False)
     for (column, value), key, form in rest:
         is_next = stripped(column) == key and form.descending == shape.columns[position].descending
-        if not is_next or not comparable(form.type, value.type) or not hashable(form.type):
+        if not is_next or not is_alike(form.type, value.type) or not hashable(form.type):
             break
         values.append(value)
     return tuple(values)

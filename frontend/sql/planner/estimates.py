@@ -14,12 +14,14 @@ import math
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
+from frontend.sql.compiler.key_conversions import BETWEEN_TYPES, OF_PATTERNS
 from frontend.sql.compiler.pipeline import produced, references
-from frontend.sql.executor.key_conversions import BETWEEN_TYPES, OF_PATTERNS, Conversion
+from frontend.sql.executor.key_types import is_alike
 from frontend.sql.executor.values import flattened
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.physical import (
     AccessPath,
+    Conversion,
     HashJoin,
     HashLookup,
     NestedLoop,
@@ -40,7 +42,6 @@ from frontend.sql.planner.access import (
     SEEK_COST,
     KeyShape,
     Shares,
-    comparable,
     conjunction,
     has_subquery,
     shapes,
@@ -219,7 +220,7 @@ class Estimates(Shares):
         typical = min((1.0 / self.distinct(key) if column is None else column.typical()) * len(values), 1.0)
         if column is None or len(values) > LIST_ITEMS_MAX:
             return typical
-        if not all(comparable(stripped(key).type, value.type) for value in values):
+        if not all(is_alike(stripped(key).type, value.type) for value in values):
             return typical
         if not column.is_skewed and not all(isinstance(stripped(value), logical.Constant) for value in values):
             return typical
@@ -229,7 +230,7 @@ class Estimates(Shares):
 
     def in_array(self, key: logical.Expression, array: logical.Expression) -> float:
         """Estimate the share of rows in which `key` equals an element of an array."""
-        by_element = comparable(stripped(key).type, type_by_oid(form_of(array.type)).element)
+        by_element = is_alike(stripped(key).type, type_by_oid(form_of(array.type)).element)
 
         def measure(column: KnownColumn, _: object, value: list[Any] | None) -> float:
             items = flattened(value) or ()
@@ -277,7 +278,7 @@ class Estimates(Shares):
         self, key: logical.Expression, pattern: logical.Expression, convert: Conversion, default: float
     ) -> float:
         """Estimate the share of rows in which `key` starts with the fixed prefix of a pattern; `default` without one."""
-        if not comparable(stripped(key).type, oids.TEXT) or pattern.type != oids.TEXT:
+        if not is_alike(stripped(key).type, oids.TEXT) or pattern.type != oids.TEXT:
             return default
 
         if self._column(key) is None:
@@ -632,7 +633,7 @@ _SET_SIZES: dict[str, Callable[..., float | None]] = {
 def _as_key(key: logical.Expression, value_type: int) -> Callable[[Any, Any], Any] | None:
     """Return a function of (context, value) that approximates a value in the key's type; None if there is none."""
     key_type = stripped(key).type
-    if comparable(key_type, value_type):
+    if is_alike(key_type, value_type):
         return _unchanged
     convert = BETWEEN_TYPES.get((key_type, value_type))
     return None if convert is None else lambda context, value: convert(context, value)[0]

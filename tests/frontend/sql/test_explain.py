@@ -97,11 +97,11 @@ PLANS = [
     ),
     (
         "select id from emp where active and salary = 400",
-        "Index Scan using emp_salary on emp\n  Index Cond: (salary = 400)",
+        "Index Scan using emp_active on emp\n  Index Cond: (salary = 400)",
     ),
     (
         "select id from emp where active and salary > 400 order by salary",
-        "Index Scan Backward using emp_salary on emp\n  Index Cond: (salary > 400)",
+        "Index Scan using emp_active on emp\n  Index Cond: (salary > 400)",
     ),
     ("select id from emp order by salary desc, id limit 2", "Limit\n  ->  Index Scan using emp_salary on emp"),
     (

@@ -8,11 +8,13 @@ keys may be, too: the condition is tested again on each row. A conversion never 
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from frontend.functions.comparison_operators import comparable_moment
+from frontend.sql.executor.ranges import UNBOUNDED
+from frontend.sql.plan.physical import Conversion
 from frontend.types import oids
 from frontend.types.datetime import DATE_INFINITY, DATE_NEGATIVE_INFINITY, context_zone, is_infinite_timestamp
 from frontend.types.zones import MICROSECONDS_PER_DAY, MICROSECONDS_PER_SECOND
@@ -20,10 +22,9 @@ from frontend.types.zones import MICROSECONDS_PER_DAY, MICROSECONDS_PER_SECOND
 if TYPE_CHECKING:
     from frontend.context import Context
 
-Conversion = Callable[["Context", Any], Sequence[Any]]
-
 _DATETIMES = (oids.DATE, oids.TIMESTAMP, oids.TIMESTAMPTZ)
 _SURROGATES = range(0xD800, 0xE000)
+_PREFIX_LENGTH_MAX = 200
 
 
 def _datetime_keys(key_type: int, value_type: int, context: Context, value: int) -> Sequence[int]:
@@ -77,8 +78,6 @@ def _regular_expression(context: Context, pattern: str) -> Sequence[str | None]:
     return _starting_with(context, pattern[1 : end - is_optional])
 
 
-_PREFIX_LENGTH_MAX = 200
-
 OF_PATTERNS: dict[str, Conversion] = {"~~": _like, "^@": _starting_with, "~": _regular_expression}
 """By operator; these give the two ends of a range."""
 
@@ -99,7 +98,3 @@ def highest_key(convert: Conversion, context: Context, value: Any) -> Any:
 def equal_keys(convert: Conversion, context: Context, values: Iterable[Any] | None) -> list[Any]:
     """Return the keys that may equal one of the values."""
     return [key for value in values or () if value is not None for key in convert(context, value)]
-
-
-UNBOUNDED = object()
-"""In place of the upper bound of a range, where it turns out at run time that there is none."""
