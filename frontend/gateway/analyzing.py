@@ -83,7 +83,8 @@ class Analyst:
             changes = self._view.row_count(table.storage).changes
             low = keys.prefix(table.storage, 0)
             scan = self._view.store.scan(low, keys.successor(low), self._view.snapshot)
-            sampler = Sampler(table)
+            catalogs = self._view.catalogs.by_database.values()
+            sampler = Sampler(table, next((each for each in catalogs if each.objects.get(table.oid) is table), None))
             storage = self._storage(table)
             while not scan.done and self._storage(table) == storage:
                 sampler.take(scan.fetch(CHUNK_ROWS))

@@ -162,7 +162,7 @@ def _analyze(environment: DdlEnvironment, table: Table) -> Work:
     ranges = len(transaction.ranges)
     scan = transaction.scan(low, keys.successor(low))
     del transaction.ranges[ranges:]  # an approximate count need not be serializable
-    sampler = Sampler(table)
+    sampler = Sampler(table, environment.draft.catalog)
     while not scan.done:
         sampler.take(scan.fetch(CHUNK_ROWS))
         yield []

@@ -173,7 +173,7 @@ def shapes(scan: logical.Scan, catalog: Catalog | None, *, inverted: bool = Fals
         index = catalog.objects.get(oid)
         if not isinstance(index, Index) or index.holds_rows or not index.valid or (index.method == "gin") != inverted:
             continue
-        bound = _bound_parts(table, index, catalog)
+        bound = bound_parts(table, index, catalog)
         if bound is None:
             continue
         replacements = {
@@ -216,7 +216,7 @@ def _over_scan(
 _parts: dict[int, tuple[Index, Table, tuple[Any, Any] | None]] = {}
 
 
-def _bound_parts(
+def bound_parts(
     table: Table, index: Index, catalog: Catalog
 ) -> tuple[tuple[logical.Expression, ...], tuple[logical.Expression, ...]] | None:
     """(key parts, conjuncts of the predicate) over attribute numbers as column ids; None where they do not bind."""

@@ -11,13 +11,19 @@ from __future__ import annotations
 import random
 from bisect import bisect_left, bisect_right
 from collections import Counter
-from collections.abc import Generator, Sequence
-from typing import Any, TypeVar
+from collections.abc import Callable, Generator, Iterator, Sequence
+from os.path import commonprefix
+from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
+from frontend.context import plain_context
+from frontend.errors import SqlError
+from frontend.heavy import Heavy
+from frontend.sql.compiler.row_functions import row_values
+from frontend.sql.planner.access import bound_parts
 from frontend.types.registry import hash_key, sort_key
-from storage.catalog import Column, Table
+from storage.catalog import Catalog, Column, Table
 from storage.keys import is_indexable
 from storage.rows import encode_row, row_decoder, table_decoder
 
@@ -28,6 +34,8 @@ COMMON_MAX = 100
 HISTOGRAM_MAX = 101
 VALUE_BYTES_MAX = 1000
 """Longer values are not kept."""
+
+_ROWS_PER_STEP = 100
 
 _COMMON_RATIO = 1.25
 """How much more common than the average value one must be to be kept."""
@@ -76,10 +84,29 @@ class Analysis(msgspec.Struct, frozen=True):
     Attributes:
         rows: when it was looked at.
         columns: by attribute number.
+        expressions: of the expressions in its indexes, by `IndexedExpression.name`.
     """
 
     rows: int
     columns: dict[int, ColumnStatistics] = {}
+    expressions: dict[str, ColumnStatistics] = {}
+
+
+class IndexedExpression(NamedTuple):
+    """An expression in the key of an index, which is analyzed like a column. `text` is the catalog's."""
+
+    type: int
+    text: str
+
+    @property
+    def name(self) -> str:
+        """Its key in `Analysis.expressions`."""
+        return f"{self.type} {self.text}"
+
+    @property
+    def column(self) -> Column:
+        """A column that could hold its values."""
+        return Column(number=0, name=self.name, type=self.type)
 
 
 def analyzed_column(column: Column, values: Sequence[Any], rows: int) -> ColumnStatistics:
@@ -169,7 +196,8 @@ class Sampler:
     """Takes some rows of a table that is read from its beginning to its end, from one to two times `SAMPLE_ROWS`: by chance, since every n-th may
     be of one kind, but the same ones each time."""
 
-    def __init__(self, table: Table) -> None:
+    def __init__(self, table: Table, catalog: Catalog | None) -> None:
+        self._catalog = catalog
         self._table = table
         self._every = 1
         self._chance = random.Random(table.storage)
@@ -200,7 +228,28 @@ class Sampler:
                 values = [row[column.number - 1] for row in self._sample]
                 columns[column.number] = analyzed_column(column, values, self.rows)
                 yield
-        return Analysis(self.rows, columns)
+        expressions: dict[str, ColumnStatistics] = {}
+        for expression, compute in self._indexed_expressions():
+            values = []
+            try:
+                for row in self._sample:
+                    values += compute(row)
+                    if len(values) % _ROWS_PER_STEP == 0:
+                        yield
+            except (SqlError, Heavy):
+                continue  # the predicate of a partial index may keep out the rows for which its expression fails
+            expressions[expression.name] = analyzed_column(expression.column, values, self.rows)
+        return Analysis(self.rows, columns, expressions)
+
+    def _indexed_expressions(self) -> Iterator[tuple[IndexedExpression, Callable[[Sequence[Any]], tuple[Any, ...]]]]:
+        table, catalog = self._table, self._catalog
+        if catalog is None:
+            return
+        for index in catalog.indexes_of(table):
+            bound = None if index.method == "gin" else bound_parts(table, index, catalog)
+            for part, key in zip(index.key, () if bound is None else bound[0], strict=False):
+                if part.expression is not None:
+                    yield IndexedExpression(key.type, part.expression), row_values(table, [key], plain_context(catalog))
 
 
 class KnownColumn:
@@ -276,7 +325,21 @@ class KnownColumn:
         if not 0 < place < len(self._bounds):
             return float(max(place - 1, 0))
         below, above = self._bounds[place - 1 : place + 1]
-        return place - 1 + ((key - below) / (above - below) if type(key) is int and above > below else 0.5)
+        return place - 1 + _fraction(below, key, above)
+
+
+def _fraction(below: Any, key: Any, above: Any) -> float:
+    """Return where a sort key lies between two others, from 0 to 1; the middle for types without a distance."""
+    if isinstance(key, str):
+        # After the common prefix, characters are digits in the base of those that occur.
+        start = len(commonprefix([below, above]))
+        texts = [text[start : start + 8] for text in (below, key, above)]
+        codes = [ord(character) for character in "".join(texts)] or [0]
+        least, base = min(codes), max(codes) - min(codes) + 1
+        below, key, above = (sum([(ord(c) - least) / base**at for at, c in enumerate(text)]) for text in texts)
+    if not isinstance(key, int | float) or not above > below:
+        return 0.5
+    return float((key - below) / (above - below))
 
 
 def _itself(value: Any) -> Any:

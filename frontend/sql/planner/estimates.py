@@ -47,7 +47,7 @@ from frontend.sql.planner.access import (
     shapes,
     stripped,
 )
-from frontend.sql.planner.analysis import KnownColumn
+from frontend.sql.planner.analysis import IndexedExpression, KnownColumn
 from frontend.sql.planner.probes import Probes, is_known_at_start
 from frontend.sql.planner.statistics import TableStatistics
 from frontend.types import oids
@@ -102,6 +102,7 @@ class Estimates(Shares):
         self.statistics = statistics
         self.cte_rows: dict[int, float] = {}
         self._origins: dict[int, tuple[Table, int] | logical.Expression] = {}
+        self._indexed: list[tuple[logical.Expression, tuple[Table, IndexedExpression]]] = []
         self._fixed: set[int] = set()  # columns that have one value in all rows that are read
         self._rows: dict[int, tuple[float, logical.Plan]] = {}  # the node, too, so that its id stays its own
         self._shapes: dict[tuple[int, bool], tuple[Sequence[KeyShape], logical.Scan]] = {}
@@ -122,6 +123,7 @@ class Estimates(Shares):
         for item in walk.walk(plan):
             if isinstance(item, logical.Scan):
                 self.scans.append(item)
+                self._learn_expressions(item)
                 for column, attribute in zip(item.columns, item.attributes, strict=True):
                     if attribute > 0:
                         origins[column.id] = item.table, attribute
@@ -137,6 +139,12 @@ class Estimates(Shares):
             elif isinstance(item, logical.Aggregate):
                 origins.update(zip([column.id for column in item.columns], item.keys, strict=False))
 
+    def _learn_expressions(self, scan: logical.Scan) -> None:
+        for shape in self.shapes(scan) if scan.table.indexes else ():
+            for part, key in zip(() if shape.index is None else shape.index.key, shape.expressions, strict=False):
+                if part.expression is not None and key is not None:
+                    self._indexed.append((key, (scan.table, IndexedExpression(key.type, part.expression))))
+
     def _origin(self, expression: logical.Expression) -> tuple[Table, int] | None:
         """The table's column that an expression is; None for what is computed."""
         found: tuple[Table, int] | logical.Expression | None = expression
@@ -149,6 +157,8 @@ class Estimates(Shares):
         """How many different values an expression has in all rows of its table."""
         origin = self._origin(expression)
         if origin is None:
+            if (computed := self._column(expression)) is not None:
+                return computed.distinct
             return 2.0 if expression.type == oids.BOOL else DISTINCT_DEFAULT
         table, attribute = origin
         rows = self.statistics.rows(table)
@@ -173,8 +183,12 @@ class Estimates(Shares):
 
     # ── conditions ─────────────────────────────────────────────────────────────────────────────────────────────────
 
+    def _analyzed(self, key: logical.Expression) -> tuple[Table, int | IndexedExpression] | None:
+        """Return the table and the column or indexed expression whose statistics describe an expression."""
+        return self._origin(key) or next((found for item, found in self._indexed if item == stripped(key)), None)
+
     def _column(self, key: logical.Expression) -> KnownColumn | None:
-        origin = self._origin(key)
+        origin = self._analyzed(key)
         return None if origin is None else self.statistics.column(*origin)
 
     def _by_value(
@@ -188,7 +202,7 @@ class Estimates(Shares):
         needs_context: bool = False,
     ) -> float:
         """Estimate a share of rows by `measure(statistics of the column, context, *values)`, now or by a probe."""
-        origin, column = self._origin(key), self._column(key)
+        origin, column = self._analyzed(key), self._column(key)
         if origin is None or column is None:
             return default
         constants = [item.value for item in map(stripped, values) if isinstance(item, logical.Constant)]
@@ -415,12 +429,17 @@ class Estimates(Shares):
 
     def _find_rows(self, node: logical.Plan) -> float:
         if isinstance(node, logical.Scan):
-            if isinstance(node.path, AccessPath) and not node.path.full:
+            if isinstance(node.path, AccessPath):
                 return node.path.rows
             return self.statistics.rows(node.table)
         if isinstance(node, logical.Filter):
             path = node.input.path if isinstance(node.input, logical.Scan) else None
             known = path.conditions if isinstance(path, AccessPath) else ()
+            if isinstance(path, AccessPath) and path.index is not None and path.index.predicate is not None:
+                # The conditions that imply the predicate have been counted already.
+                assert isinstance(node.input, logical.Scan)
+                rest = [part for part in conjuncts(node.condition) if part not in known]
+                return min(path.rows, self.statistics.rows(node.input.table) * self.share(conjunction([*known, *rest])))
             if known:
                 rest = [part for part in conjuncts(node.condition) if part not in known]
                 return self.rows(node.input) * self.share(conjunction(rest))

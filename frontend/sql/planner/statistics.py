@@ -17,7 +17,7 @@ import msgspec
 
 from frontend.information import TableActivity
 from frontend.isolation.transaction import UNCHECKED
-from frontend.sql.planner.analysis import Analysis, KnownColumn
+from frontend.sql.planner.analysis import Analysis, IndexedExpression, KnownColumn
 from storage.catalog import STATISTICS_STORAGE_ID, is_temporary
 from storage.keys import prefix
 from storage.rows import encode_row, row_decoder
@@ -53,7 +53,7 @@ class TableStatistics(Protocol):
     def rows(self, table: Table) -> float:
         """Number of rows, at least 1."""
 
-    def column(self, table: Table, attribute: int) -> KnownColumn | None:
+    def column(self, table: Table, attribute: int | IndexedExpression) -> KnownColumn | None:
         """What is known of a column's values; None where nothing is."""
 
 
@@ -87,7 +87,7 @@ class Statistics:
         self._looks: dict[
             int, tuple[int, int]
         ] = {}  # by storage: how often this node has looked, and when last (ns since the Unix epoch)
-        self._columns: dict[tuple[int, int], tuple[Analysis, KnownColumn]] = {}
+        self._columns: dict[tuple[int, int | IndexedExpression], tuple[Analysis, KnownColumn]] = {}
         self._planned_rows: dict[int, float] = {}  # by storage: what plans were made for
 
     def analysis(self, table: Table) -> Analysis | None:
@@ -168,15 +168,20 @@ class Statistics:
         self._planned_rows.setdefault(table.storage, rows)
         return rows
 
-    def column(self, table: Table, attribute: int) -> KnownColumn | None:
+    def column(self, table: Table, attribute: int | IndexedExpression) -> KnownColumn | None:
         """What is known of a column's values; None where nothing is."""
         analysis = self.analysis(table)
-        found = None if analysis is None else analysis.columns.get(attribute)
-        if analysis is None or found is None:
+        if analysis is None:
+            return None
+        found = (
+            analysis.columns.get(attribute) if isinstance(attribute, int) else analysis.expressions.get(attribute.name)
+        )
+        if found is None:
             return None
         known = self._columns.get((table.storage, attribute))
         if known is None or known[0] is not analysis:
-            known = analysis, KnownColumn(table.columns[attribute - 1], found, analysis.rows)
+            column = table.columns[attribute - 1] if isinstance(attribute, int) else attribute.column
+            known = analysis, KnownColumn(column, found, analysis.rows)
             self._columns[table.storage, attribute] = known
         return known[1]
 
@@ -207,6 +212,8 @@ def _differs(before: Analysis | None, after: Analysis | None) -> bool:
     """Whether a plan might be another one with what is known now."""
     if before is None or after is None or before.columns.keys() != after.columns.keys():
         return True
+    if before.expressions.keys() != after.expressions.keys():
+        return True
     for number, column in after.columns.items():
         old = before.columns[number]
         distinct = [
@@ -225,6 +232,6 @@ class NoStatistics:
         """The default."""
         return ROWS_DEFAULT
 
-    def column(self, table: Table, attribute: int) -> KnownColumn | None:
+    def column(self, table: Table, attribute: int | IndexedExpression) -> KnownColumn | None:
         """Nothing."""
         return None
