@@ -14,7 +14,8 @@ from deploy.cli import main
 from frontend.session.limits import Limits
 
 CONSTANTS: dict[str, dict[str, float]] = {
-    "frontend.gateway.plans": {"PLANS_MAX": 8, "COST_KNOWN_MIN": 300.0},
+    "frontend.gateway.plans": {"PLANS_MAX": 8},
+    "frontend.gateway.plan_variants": {"CUSTOM_COST_MIN": 300.0},
     "frontend.gateway.shared": {"LARGE_TRANSACTION_WRITES": 200, "FRAGMENT_BYTES": 4096, "PARSED_TEXT_MAX": 200},
     "frontend.isolation.readset": {"KEYS_MAX": 16, "RANGES_MAX": 4},
     "frontend.isolation.transaction": {"UNDONE_AT_ONCE": 7},
@@ -38,7 +39,7 @@ CONSTANTS: dict[str, dict[str, float]] = {
     "frontend.sql.executor.sorting": {"SORT_RUN": 16, "MERGE_CHUNK": 4, "RUNS_MAX": 4},
     "frontend.sql.executor.spilling": {"PIECE_ROWS_MAX": 8, "RECENT_MAX": 4},
     "frontend.sql.parser.long_values": {"ROWS_MIN": 2},
-    "frontend.sql.planner.choices": {"SMALL_ROWS": 4.0},
+    "frontend.sql.planner.estimates": {"SMALL_ROWS": 4.0},
     "frontend.sql.planner.joins": {"FEW_RELATIONS": 2, "SEARCHED_COST_MIN": 0.0},
     "frontend.sql.planner.statistics": {"FEW_ROWS": 4.0, "ANALYZED_ROWS_MIN": 10},
     "storage.fronts": {"DELETED_MIN": 1, "STARTS_MAX": 2},

@@ -9,7 +9,7 @@ one search path; the gateway's caches key on those, so DDL simply makes old plan
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
 from frontend.builtin.registry import IDENTITY_VALUE
@@ -18,6 +18,7 @@ from frontend.sql.compiler.plan import is_bounded
 from frontend.sql.executor.state import ExecutionState
 from frontend.sql.parser import syntax
 from frontend.sql.plan.logical import Call, Constant, Insert, OneRow
+from frontend.sql.plan.value_identity import identity
 from frontend.sql.plan.walk import walk, walk_local
 from frontend.types import oids
 from frontend.types.registry import type_by_oid
@@ -34,11 +35,6 @@ PLANS_MAX = 2000
 TRIES = 3
 SKIPS_MAX = 63
 """Executions that go the long way before a plan that has used up its tries gets another one."""
-
-COST_KNOWN_MIN = 100_000.0
-"""What a statement must be believed to take, in µs, for a plan of its own, which knows its values: making that takes some milliseconds."""
-
-COSTLY_PLANS_MAX = 200
 
 _DRAWING = ("nextval(", "setval(", IDENTITY_VALUE)
 
@@ -62,6 +58,7 @@ class PlannedStatement:
     Attributes:
         bound: what the binder said: columns, parameters, relations, whether it writes.
         compiled: the code.
+        choose: gives the variant of it that an execution runs (`plan_variants`); None where there is only one.
         returns_rows: a query, or RETURNING; a query's rows may have no columns.
         refusal: why the role that it was planned for may not run it; its code says so, too. None where it may.
         tag: "SELECT", "INSERT 0", "UPDATE" or "DELETE"; the row count follows.
@@ -77,6 +74,7 @@ class PlannedStatement:
         "_descriptions",
         "bound",
         "changes_shared",
+        "choose",
         "columns",
         "compiled",
         "drawn",
@@ -93,7 +91,14 @@ class PlannedStatement:
         "writes",
     )
 
-    def __init__(self, bound: BoundStatement, compiled: CompiledPlan, refusal: str | None = None) -> None:
+    def __init__(
+        self,
+        bound: BoundStatement,
+        compiled: CompiledPlan,
+        refusal: str | None = None,
+        choose: Callable[[ExecutionState], CompiledPlan] | None = None,
+    ) -> None:
+        self.choose = choose
         self.bound = bound
         self.compiled = compiled
         self.columns = bound.columns
@@ -125,6 +130,11 @@ class PlannedStatement:
             return False
         self.tries, self.skips = 1, SKIPS_MAX
         return True
+
+    def renew_tries(self) -> None:
+        """Allow a statement that is still tried as a short one all of its tries again, and one for planning."""
+        if self.tries:
+            self.tries = TRIES + 1
 
     def check_rights(self) -> None:
         """42501 where the role may not run it: for what tells the client something before the code runs."""
@@ -190,14 +200,12 @@ class LiftedPlan:
         fixed: indexes of literals whose values are part of the plan; such a plan is found under those values too.
         converters: for each literal a type's input function where it is a string of another type, else None; None as a
             whole where no literal needs any.
-        is_costly: the plan is not run, since one that knows the values is worth its while.
     """
 
-    __slots__ = ("converters", "fixed", "is_costly", "planned")
+    __slots__ = ("converters", "fixed", "planned")
 
     def __init__(self, planned: PlannedStatement, kinds: Sequence[str], fixed: Sequence[int]) -> None:
         self.planned = planned
-        self.is_costly = planned.compiled.statement.cost > COST_KNOWN_MIN
         self.fixed = tuple(fixed)
         converters: list[Any] = []
         for index, (kind, oid) in enumerate(zip(kinds, planned.parameters, strict=False)):
@@ -206,8 +214,8 @@ class LiftedPlan:
         self.converters = tuple(converters) if any(converters) else None
 
     def fixed_values(self, literals: Sequence[Any]) -> tuple[Any, ...]:
-        """The part of the literals that the plan depends on; types told apart (1 is not 1.0)."""
-        return tuple((type(literals[index]), literals[index]) for index in self.fixed)
+        """The part of the literals that the plan depends on, as a key in which 1, 1.0 and 1.00 differ."""
+        return tuple([identity(literals[index]) for index in self.fixed])
 
     def parameters(self, literals: Sequence[Any], context: Context) -> Sequence[Any]:
         """Literal values as the plan wants them; raises what the type's input function raises."""

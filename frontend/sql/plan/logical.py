@@ -19,6 +19,8 @@ from __future__ import annotations
 from dataclasses import field
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
+from frontend.sql.plan.value_identity import identity
+
 if TYPE_CHECKING:
     from dataclasses import dataclass
 
@@ -60,9 +62,9 @@ class Expression:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Constant(Expression):
-    """A constant in its in-memory form; None is NULL."""
+    """A constant in its in-memory form; None is NULL. 1.0 and 1.00 are different constants."""
 
-    value: Any
+    value: Any = field(metadata={"compared_by": identity})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -103,7 +105,7 @@ class Cast(Expression):
 
     operand: Expression
     path: CastPath
-    implicit: bool = False
+    implicit: bool = field(default=False, compare=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -555,12 +557,16 @@ class Distinct(Plan):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Limit(Plan):
-    """count/offset are bigint expressions without column references (None: none); WITH TIES needs the Sort below."""
+    """count/offset are bigint expressions without column references (None: none); WITH TIES needs the Sort below.
+
+    `counts_peers_once`: with ties, rows with equal sort keys count as one, as for dense_rank().
+    """
 
     input: Plan
     count: Expression | None
     offset: Expression | None
     with_ties: bool = False
+    counts_peers_once: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -7,27 +7,39 @@ aggregates without keys, sub-generators).
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from dataclasses import field
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING, Any, Literal
 
-from frontend.sql.plan.logical import Aggregate, Expression, Plan, Scan, Sort
+from frontend.sql.plan.logical import Aggregate, Expression, Plan, Scan, Sort, Window
 from frontend.sql.plan.walk import NOT_EVALUATED, expressions_of
 
 if TYPE_CHECKING:
     from dataclasses import dataclass
 
+    from frontend.context import Context
     from storage.catalog import Index
     from storage.keys import KeyColumn
 else:
     from frontend.sql.plan.dataclass import dataclass
 
+Conversion = Callable[["Context", Any], Sequence[Any]]
+"""From a compared value to values of a key column's type (`compiler.key_conversions`)."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Bound:
-    """One side of a range over a key column: `value` is compared with the column's own type."""
+    """One side of a range over a key column: `value` is compared with the column's own type.
+
+    Attributes:
+        convert: turns the value into one of that type first.
+        following: values of the next key columns, from a row comparison.
+    """
 
     value: Expression
     inclusive: bool
+    convert: Conversion | None = None
+    following: tuple[Expression, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,7 +61,9 @@ class AccessPath:
         equals: values for the leading key columns. An entry None means IS NULL. Values may refer to columns of an outer
             node: the path of an index nested loop.
         many: for the position after `equals`: an InList's items or one array expression; each is looked up in turn.
-        low, high: range over the position after `equals`.
+        convert: turns each of these into the keys that may equal it.
+        sorts_list: they are looked up in the index's order.
+        low, high: range over the position after `equals` and the list.
         prefix: LIKE 'abc%' over the position after `equals`: the constant prefix.
         reverse: walk from the end.
         conditions: the conditions that the path implies, for EXPLAIN.
@@ -66,6 +80,8 @@ class AccessPath:
     equals: tuple[Expression | None, ...] = ()
     many: tuple[Expression, ...] | None = None
     many_array: Expression | None = None
+    convert: Conversion | None = None
+    sorts_list: bool = False
     low: Bound | None = None
     high: Bound | None = None
     not_null: bool = False
@@ -193,3 +209,18 @@ class PresortedSort(Sort):
     """The sort under a LIMIT of rows that come in the order of the first `presorted` keys: it need not see all of them."""
 
     presorted: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PresortedWindow(Window):
+    """A window whose input is ordered by the partition keys at the places `presorted`; its rows keep that order."""
+
+    presorted: tuple[int, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OneTimeFilter(Plan):
+    """All rows of the input if a condition without columns is TRUE; otherwise the input does not run."""
+
+    input: Plan
+    condition: Expression

@@ -17,7 +17,7 @@ import msgspec
 
 from frontend.information import TableActivity
 from frontend.isolation.transaction import UNCHECKED
-from frontend.sql.planner.analysis import Analysis, KnownColumn
+from frontend.sql.planner.analysis import Analysis, IndexedExpression, KnownColumn
 from storage.catalog import STATISTICS_STORAGE_ID, is_temporary
 from storage.keys import prefix
 from storage.rows import encode_row, row_decoder
@@ -53,7 +53,7 @@ class TableStatistics(Protocol):
     def rows(self, table: Table) -> float:
         """Number of rows, at least 1."""
 
-    def column(self, table: Table, attribute: int) -> KnownColumn | None:
+    def column(self, table: Table, attribute: int | IndexedExpression) -> KnownColumn | None:
         """What is known of a column's values; None where nothing is."""
 
 
@@ -87,7 +87,7 @@ class Statistics:
         self._looks: dict[
             int, tuple[int, int]
         ] = {}  # by storage: how often this node has looked, and when last (ns since the Unix epoch)
-        self._columns: dict[tuple[int, int], tuple[Analysis, KnownColumn]] = {}
+        self._columns: dict[tuple[int, int | IndexedExpression], tuple[Analysis, KnownColumn]] = {}
         self._planned_rows: dict[int, float] = {}  # by storage: what plans were made for
 
     def analysis(self, table: Table) -> Analysis | None:
@@ -100,6 +100,8 @@ class Statistics:
             return asked[1]
         found = self._newest(table, snapshot)
         self._asked[table.storage] = snapshot, found
+        if asked is not None and found is not asked[1] and _differs(asked[1], found):  # ANALYZE has run, at any node
+            self._renew()
         return found
 
     def _newest(self, table: Table, snapshot: int) -> Analysis | None:
@@ -155,7 +157,7 @@ class Statistics:
         self._asked.pop(table.storage, None)
         self._looked_at[table.storage] = changes
         self._looks[table.storage] = self._looks.get(table.storage, (0, 0))[0] + 1, time.time_ns()
-        if before is None or _differs(before, analysis):
+        if _differs(before, analysis):
             self._renew()
 
     def rows(self, table: Table) -> float:
@@ -166,15 +168,20 @@ class Statistics:
         self._planned_rows.setdefault(table.storage, rows)
         return rows
 
-    def column(self, table: Table, attribute: int) -> KnownColumn | None:
+    def column(self, table: Table, attribute: int | IndexedExpression) -> KnownColumn | None:
         """What is known of a column's values; None where nothing is."""
         analysis = self.analysis(table)
-        found = None if analysis is None else analysis.columns.get(attribute)
-        if analysis is None or found is None:
+        if analysis is None:
+            return None
+        found = (
+            analysis.columns.get(attribute) if isinstance(attribute, int) else analysis.expressions.get(attribute.name)
+        )
+        if found is None:
             return None
         known = self._columns.get((table.storage, attribute))
         if known is None or known[0] is not analysis:
-            known = analysis, KnownColumn(table.columns[attribute - 1], found, analysis.rows)
+            column = table.columns[attribute - 1] if isinstance(attribute, int) else attribute.column
+            known = analysis, KnownColumn(column, found, analysis.rows)
             self._columns[table.storage, attribute] = known
         return known[1]
 
@@ -201,9 +208,11 @@ class Statistics:
                 del self._columns[storage, attribute]
 
 
-def _differs(before: Analysis, after: Analysis) -> bool:
+def _differs(before: Analysis | None, after: Analysis | None) -> bool:
     """Whether a plan might be another one with what is known now."""
-    if before.columns.keys() != after.columns.keys():
+    if before is None or after is None or before.columns.keys() != after.columns.keys():
+        return True
+    if before.expressions.keys() != after.expressions.keys():
         return True
     for number, column in after.columns.items():
         old = before.columns[number]
@@ -223,6 +232,6 @@ class NoStatistics:
         """The default."""
         return ROWS_DEFAULT
 
-    def column(self, table: Table, attribute: int) -> KnownColumn | None:
+    def column(self, table: Table, attribute: int | IndexedExpression) -> KnownColumn | None:
         """Nothing."""
         return None
