@@ -731,6 +731,12 @@ class Catalog:
         """The table, view, index or sequence of this name in this schema."""
         return self._by_name.get((schema_oid, name))
 
+    def named(self, name: str) -> list[Relation | UserType]:
+        """Return the relations and types of this name in all schemas, by OID."""
+        keys = {(schema.oid, name) for schema in self._schema_by_name.values()}
+        found = [item for key in keys for item in (self._by_name.get(key), self._type_by_name.get(key)) if item]
+        return sorted(found, key=lambda item: item.oid)
+
     def type(self, schema_oid: int, name: str) -> UserType | None:
         """The type of this name in this schema, if users made one; row types have the names of their relations."""
         return self._type_by_name.get((schema_oid, name))

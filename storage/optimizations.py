@@ -54,6 +54,7 @@ class Switches:
             grouping sets.
         min_max_scans: min and max read one row. An index orders the argument, and the aggregate has no FILTER.
         catalog_lookups: a system catalog looks rows up by a column. The condition is an equality, and is tested again.
+        partial_catalogs: such a look-up computes only the rows about one object. The column holds its name or OID.
         hash_lookups: a correlated scan without an index reads a hash table that is built once. Its other conditions are
             neither correlated nor volatile.
         hashed_exists: a correlated EXISTS becomes membership in a set that is built once. It is correlated by
@@ -148,6 +149,7 @@ class Switches:
     ordered_groups: bool = True
     min_max_scans: bool = True
     catalog_lookups: bool = True
+    partial_catalogs: bool = True
     hash_lookups: bool = True
     hashed_exists: bool = True
 

@@ -40,6 +40,7 @@ CONSTANTS: dict[str, dict[str, float]] = {
     "frontend.sql.planner.choices": {"SMALL_ROWS": 4.0},
     "frontend.sql.planner.joins": {"FEW_RELATIONS": 2, "SEARCHED_COST_MIN": 0.0},
     "frontend.sql.planner.statistics": {"FEW_ROWS": 4.0, "ANALYZED_ROWS_MIN": 10},
+    "frontend.system.registry": {"PARTIAL_LOOKUPS_MAX": 2},
     "storage.fronts": {"DELETED_MIN": 1, "STARTS_MAX": 2},
     "storage.mvcc": {"NEAR_ROWS": 3, "ITERATOR_EVENTS_MAX": 5},
     "storage.pages": {"PAGE_ROWS": 6},

@@ -155,6 +155,19 @@ QUALIFIED_PROCS = (
         12405, "information_schema._pg_expandarray", "f", 0, True, True, "i", 1, 0, 2249, (2277,), (2277, 2283, 23),
         ("i", "o", "o"), ("", "x", "n"), "", None,
     ),
+    *[
+        Proc(
+            oid, f"information_schema._pg_{name}", "f", 0, True, False, "i", 2, 0, result, arguments, None, None, None,
+            "", None,
+        )
+        for oid, name, arguments, result in (
+            (12406, "index_position", (26, 21), 23), (12407, "truetypid", (2249, 2249), 26),
+            (12408, "truetypmod", (2249, 2249), 23), (12409, "char_max_length", (26, 23), 23),
+            (12410, "char_octet_length", (26, 23), 23), (12412, "numeric_precision", (26, 23), 23),
+            (12413, "numeric_precision_radix", (26, 23), 23), (12414, "numeric_scale", (26, 23), 23),
+            (12415, "datetime_precision", (26, 23), 23), (12416, "interval_type", (26, 23), 25),
+        )
+    ],
 )  # fmt: skip
 """Functions outside of pg_catalog. They are called by their qualified names only, which are their names here."""
 

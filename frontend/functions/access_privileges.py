@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from frontend.access_lists import PUBLIC, access_of
-from frontend.builtin import catalogue
+from frontend.builtin import catalogue, facts
 from frontend.builtin.registry import scalar
 from frontend.context import Context
 from frontend.errors import SqlError
@@ -19,7 +19,7 @@ from frontend.rights import Principal
 from frontend.system.registry import SYSTEM_SCHEMAS, find_by_oid
 from frontend.types import oids
 from frontend.types.registry import is_known_type, type_by_oid
-from storage.catalog import Database, Schema, Sequence, Table, View
+from storage.catalog import BOOTSTRAP_ROLE_OID, Database, Schema, Sequence, Table, View
 
 Rights = frozenset[str]
 
@@ -117,6 +117,26 @@ class Family(NamedTuple):
     rights: Callable[[Principal, int], Rights | None]
 
 
+def _fixed_family(relation: str, kind: str, privilege: str, *, public: bool) -> Family:
+    """Make the family for objects that cannot be created or granted: only those of the bootstrap superuser exist."""
+    letter = privilege[0]
+
+    def by_name(context: Context, name: str) -> int:
+        oid: int | None = next((row[0] for row in facts.builtin_rows(relation) if row[1] == name), None)
+        if oid is None:
+            raise SqlError("42704", f'{kind} "{name}" does not exist')
+        return oid
+
+    def rights(principal: Principal, oid: int) -> Rights | None:
+        if all(row[0] != oid for row in facts.builtin_rows(relation)):
+            return None
+        if principal.has_rights_of(BOOTSTRAP_ROLE_OID) or principal.is_superuser:
+            return frozenset({letter, f"{letter}*"})
+        return frozenset(letter if public else "")
+
+    return Family({privilege: letter}, by_name, rights)
+
+
 _TABLE_LETTERS = {
     "SELECT": "r", "INSERT": "a", "UPDATE": "w", "DELETE": "d", "TRUNCATE": "D", "REFERENCES": "x", "TRIGGER": "t",
 }  # fmt: skip
@@ -131,6 +151,12 @@ FAMILIES: dict[str, Family] = {
     ),
     "has_function_privilege": Family({"EXECUTE": "X"}, _function_by_name, _function),
     "has_type_privilege": Family({"USAGE": "U"}, _type_by_name, _type),
+    "has_language_privilege": _fixed_family("pg_language", "language", "USAGE", public=True),
+    "has_tablespace_privilege": _fixed_family("pg_tablespace", "tablespace", "CREATE", public=False),
+    "has_server_privilege": _fixed_family("pg_foreign_server", "server", "USAGE", public=False),
+    "has_foreign_data_wrapper_privilege": _fixed_family(
+        "pg_foreign_data_wrapper", "foreign-data wrapper", "USAGE", public=False
+    ),
 }
 
 
@@ -179,6 +205,18 @@ def _register(name: str, family: Family) -> None:
 
 for _name, _family in FAMILIES.items():
     _register(_name, _family)
+
+
+@scalar("has_parameter_privilege(name,text,text)", "has_parameter_privilege(oid,text,text)", context=True)
+def has_parameter_privilege(context: Context, role: str | int, parameter: str, privileges: str) -> bool:
+    """Privileges on parameters cannot be granted, so only superusers have them."""
+    parse_privileges(privileges, {"SET": "s", "ALTER SYSTEM": "A"})
+    return _principal(context, role).is_superuser
+
+
+@scalar("has_parameter_privilege(text,text)", context=True)
+def has_own_parameter_privilege(context: Context, parameter: str, privileges: str) -> bool:
+    return has_parameter_privilege(context, context.role_oid, parameter, privileges)
 
 
 # ── columns ─────────────────────────────────────────────────────────────────────────────────────────────────────────

@@ -17,6 +17,8 @@ from frontend.context import Context
 from frontend.errors import SqlError
 from frontend.functions.numeric_division import EXACT
 from frontend.parameters.settings import split_identifiers
+from frontend.sql.binder.types import Types
+from frontend.sql.parser.statements import parse_type
 from frontend.system.definitions import type_text
 from frontend.types import oids
 from frontend.types.arrays import dimensions, flatten
@@ -24,7 +26,7 @@ from frontend.types.datetime import Interval
 from frontend.types.decimals import format_numeric, parse_numeric
 from frontend.types.encodings import ENCODINGS, find_encoding
 from frontend.types.interval import interval_key
-from frontend.types.registry import format_type, type_by_name, type_by_oid
+from frontend.types.registry import format_type, type_by_oid
 from storage.catalog import Role
 
 # ── the session ─────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -234,20 +236,13 @@ for _name, _oid in {
     scalar(f"{_name}(text)", context=True)(_name_resolver(_oid))
 
 
-_TYPE_WITH_MODIFIER = re.compile(r"([^()]+)\(([^()]*)\)(.*)\Z", re.DOTALL)
-
-
 def _input_error(context: Context, text: str, type_text: str) -> SqlError | None:
-    found = _TYPE_WITH_MODIFIER.match(type_text)
-    typmod = -1
-    if found:
-        entry = type_by_name(" ".join(f"{found[1]} {found[3]}".split()))
-        typmod = entry.typmod_in([part.strip() for part in found[2].split(",")])
-    else:
-        entry = type_by_name(type_text.strip())
+    oid, typmod = Types(context.catalog).resolve(parse_type(type_text), context.search_path)
     try:
-        entry.input(text, typmod, context)
+        type_by_oid(oid).input(text, typmod, context)
     except SqlError as error:
+        if error.sqlstate == "0A000":  # the input may well be valid
+            raise
         return error
     return None
 

@@ -14,11 +14,11 @@ from typing import Any
 from frontend.builtin.registry import Accumulator, aggregate, scalar
 from frontend.context import Context
 from frontend.errors import SqlError
-from frontend.functions.rendering import output_text, types_for
+from frontend.functions.rendering import element_type, output_text, types_for
 from frontend.functions.sizes import limited
 from frontend.sql.binder.types import Types
 from frontend.types import oids
-from frontend.types.arrays import dimensions, flatten
+from frontend.types.arrays import VECTOR_ELEMENTS, dimensions, flatten
 from frontend.types.datetime import context_zone, format_date, format_timestamp
 from frontend.types.hstore import json_text
 from frontend.types.jsondata import canonical_jsonb, dump_json
@@ -74,6 +74,8 @@ def to_json_text(value: Any, oid: int, context: Context) -> str:
         return _array_text(value, oids.RECORD, context, ",")  # rows of a table
     if isinstance(value, list) and is_array(oid):
         return _array_text(value, type_by_oid(oid).element, context, ",")
+    if oid in VECTOR_ELEMENTS:
+        return _array_text(value, VECTOR_ELEMENTS[oid], context, ",")
     if isinstance(value, tuple) and (isinstance(value, Record) or oid == oids.RECORD):
         return _record_text(value, context, ",")
     return json_string(output_text(value, oid, context))
@@ -122,7 +124,7 @@ def to_jsonb(context: Context, value: Any, *, argument_types: tuple[int, ...], r
 def array_to_json(
     context: Context, array: list[Any], pretty: bool = False, *, argument_types: tuple[int, ...], result_type: int
 ) -> str:
-    return _array_text(array, type_by_oid(argument_types[0]).element, context, ",\n " if pretty else ",")
+    return _array_text(array, element_type(argument_types[0]), context, ",\n " if pretty else ",")
 
 
 @scalar("row_to_json(record)", "row_to_json(record,bool)", context=True)

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from frontend import functions
 from frontend.context import Context
-from frontend.errors import SqlError
+from frontend.errors import SqlError, unsupported
 from frontend.gateway.advisory_locks import AdvisoryLocks
 from frontend.gateway.index_builds import IndexBuilds
 from frontend.gateway.journalled_locks import JournalledLocks
@@ -495,7 +495,7 @@ class Gateway:
         catalog = context.catalog
         for schema in (name.schema,) if name.schema is not None else context.search_path:
             if system_registry.find(schema, name.name) is not None:
-                raise SqlError("42809", f'"{name.name}" is a system relation')
+                raise unsupported(f'this command on the system catalog "{name.name}"')
             record = catalog.schema(schema)
             relation = catalog.relation(record.oid, name.name) if record is not None else None
             if relation is not None:

@@ -30,7 +30,7 @@ from typing import Any
 
 import msgspec
 
-from frontend.errors import SqlError
+from frontend.errors import SqlError, unsupported
 from frontend.types.encodings import find_encoding
 from frontend.types.integers import saturating_int
 from frontend.types.jsondata import canonical_jsonb
@@ -99,8 +99,12 @@ def _known_amount(value: str, name: str) -> int:
 _NUMBER = re.compile(r"[+-]?(0[xX][0-9a-fA-F]+|(\d+\.?\d*|\.\d+)([eE][+-]?\d+)?)")
 _TIME_UNITS_MS = {"us": 0.001, "ms": 1, "s": 1000, "min": 60_000, "h": 3_600_000, "d": 86_400_000}
 _SIZE_UNITS_KB = {"B": 1 / 1024, "kB": 1, "MB": 1024, "GB": 1024**2, "TB": 1024**3}
-_SIZE_UNITS_PAGES = {name: factor / 8 for name, factor in _SIZE_UNITS_KB.items()}
-_UNITS = {"ms": _TIME_UNITS_MS, "kB": _SIZE_UNITS_KB, "8kB": _SIZE_UNITS_PAGES}
+_UNITS = {
+    unit: {name: factor / base for name, factor in family.items()}
+    for family, bases in ((_TIME_UNITS_MS, _TIME_UNITS_MS), (_SIZE_UNITS_KB, _SIZE_UNITS_KB | {"8kB": 8}))
+    for unit, base in bases.items()
+}
+"""By a parameter's own unit, how many of that each unit of its kind is."""
 
 
 def kilobytes(value: str) -> int | None:
@@ -157,11 +161,18 @@ def with_unit(amount: int, unit: str) -> str:
         return str(amount)
     if unit == "8kB":
         return with_unit(amount * 8, "kB")
-    units = _TIME_UNITS_MS if unit == "ms" else _SIZE_UNITS_KB
-    for name, factor in sorted(units.items(), key=lambda item: -item[1]):
+    for name, factor in sorted(_UNITS[unit].items(), key=lambda item: -item[1]):
         if factor >= 1 and amount % int(factor) == 0:
             return f"{amount // int(factor)}{name}"
     return f"{amount}{unit}"
+
+
+def without_unit(shown: str, unit: str | None) -> str:
+    """Convert a value as SHOW prints it to a bare number of `unit`, as pg_settings has it."""
+    number = shown.rstrip(string.ascii_letters)
+    if not unit or number == shown:
+        return shown
+    return str(round(int(number) * _UNITS[unit][shown[len(number) :]]))
 
 
 def _socket_option(value: str, definition: Definition) -> str:
@@ -196,7 +207,16 @@ def _choice(value: str, definition: Definition) -> str:
     for candidate in definition.values:
         if candidate.lower() == lowered:
             return candidate
-    raise _invalid(definition, value, f"Available values: {', '.join(definition.values)}.")
+    hint = f"Available values: {', '.join(definition.values)}."
+    name = definition.name.lower()
+    in_postgresql = (postgresql_fact(name) or {}).get("enumvals") or ()
+    if lowered in in_postgresql or name.startswith("lc_") or (name.endswith("_messages") and lowered in _ALIASES):
+        raise unsupported(f'the value "{value}" of parameter "{definition.name}"', hint=hint)
+    raise _invalid(definition, value, hint)
+
+
+_ALIASES = ("debug", "info")
+"""Message levels that PostgreSQL accepts and does not list."""
 
 
 def _boolean_or_choice(value: str, definition: Definition) -> str:
@@ -210,7 +230,7 @@ def _fixed_boolean(value: str, definition: Definition) -> str:
     """A switch that cannot be turned from its default."""
     result = _boolean(value, definition)
     if result != definition.default:
-        raise _invalid(definition, value, f"Available values: {definition.default}.")
+        raise unsupported(f'turning parameter "{definition.name}" {result}')
     return result
 
 
@@ -463,7 +483,7 @@ _WITHOUT_EFFECT: tuple[Definition, ...] = (
     Definition("check_function_bodies", "on", _boolean, "There are no user-defined functions."),
     Definition("default_text_search_config", "pg_catalog.english", _string, "There is no text search."),
     Definition("default_table_access_method", "heap", _choice, "There is one access method.", values=("heap",)),
-    Definition("default_tablespace", "", _choice, "There are no tablespaces.", values=("",)),
+    Definition("default_tablespace", "", _choice, "There are no tablespaces.", values=("", "pg_default")),
     Definition("default_transaction_deferrable", "off", _boolean, "No transaction waits for a safe snapshot."),
     Definition("transaction_deferrable", "off", _boolean, "No transaction waits for a safe snapshot."),
     Definition("xmloption", "content", _choice, "There is no xml type.", values=("content", "document")),
@@ -566,7 +586,10 @@ def definitions() -> dict[str, Definition]:
     for name, value in _FACTS.items():
         table.setdefault(name, _internal(name, value))
     for lowered, row in _postgresql_settings().items():
-        table.setdefault(lowered, _internal(row["name"], row["boot_val"] or ""))
+        value = row["boot_val"] or ""
+        if row["unit"] and value.isdigit():
+            value = with_unit(int(value), row["unit"])
+        table.setdefault(lowered, _internal(row["name"], value))
     return table
 
 
@@ -628,9 +651,10 @@ class Settings:
         """An integer parameter in its base unit (ms or kB)."""
         return _known_amount(self.get(name) or "0", name.lower())
 
-    def plain_amount(self, name: str) -> str:
-        """An integer parameter without its unit, as pg_settings shows it."""
-        return str(self.amount(name))
+    def reset_value(self, lowered: str) -> str:
+        """Return what RESET would give a parameter that is not a custom one, as SHOW prints it."""
+        definition = definitions()[lowered]
+        return self._base.get(lowered, definition.default) if definition.settable else self.get(lowered) or ""
 
     def set_base(self, name: str, value: str) -> None:
         """A start-up or role setting: where RESET returns to."""

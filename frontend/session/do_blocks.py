@@ -8,6 +8,7 @@ outermost savepoint ─▶ statement, statement …       each sees what is comm
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Hashable, Sequence
+from copy import deepcopy
 from functools import partial
 from time import perf_counter
 from typing import TYPE_CHECKING, Any
@@ -17,7 +18,8 @@ from frontend.functions.rendering import output_text
 from frontend.gateway.plans import NO_ARGUMENTS, PLANNABLE, PlannedStatement
 from frontend.offload.tasks import TICK, Signal
 from frontend.session.turns import AGAIN_SECONDS_MAX, Work
-from frontend.sql.parser import procedural, syntax_commands
+from frontend.sql.deparse.stored_text import walk
+from frontend.sql.parser import procedural, syntax, syntax_commands
 from frontend.types import oids
 
 if TYPE_CHECKING:
@@ -33,6 +35,9 @@ Command = Callable[["Client", "Statement", str], Generator[Signal, None, Any]]
 _SAVEPOINT = " DO"
 _QUERY_CANCELED = "57014"
 """WHEN OTHERS does not catch a cancel or timeout."""
+_NEVER_CAUGHT = ("0A", "XX")
+"""SQLSTATE classes that no handler catches: unsupported features and internal errors. PostgreSQL may well run the
+statement, so a handler that ignored the error would let a migration succeed without doing its work."""
 
 _REFUSED = (
     syntax_commands.Transaction,
@@ -44,6 +49,7 @@ _REFUSED = (
     syntax_commands.Discard,
     syntax_commands.Vacuum,
 )
+_SEE_VARIABLES = (*PLANNABLE, syntax_commands.CreateTable, syntax_commands.Explain)
 
 
 def run(client: Client, node: syntax_commands.Do, command: Command) -> Steps:
@@ -99,13 +105,14 @@ def _is_lost(client: Client, error: SqlError) -> bool:
 class _Execution:
     """One run of a body."""
 
-    __slots__ = ("_client", "_command", "_located", "_restorers")
+    __slots__ = ("_client", "_command", "_located", "_restorers", "_variables")
 
     def __init__(self, client: Client, command: Command) -> None:
         self._client = client
         self._command = command
         self._located: SqlError | None = None  # whose CONTEXT says where it was
         self._restorers: dict[Hashable, Callable[[], None]] = {}
+        self._variables: dict[str, syntax.Expression] = {"found": _boolean(False)}
 
     def body(self, body: procedural.Block) -> Steps:
         """All of it. Afterwards the block's restorers are those of the whole body."""
@@ -153,13 +160,32 @@ class _Execution:
             if handler is None or _is_lost(self._client, error):
                 raise
             transaction.rollback_to(_SAVEPOINT)
-            caught = handler
+            caught, about_error = handler, {"sqlstate": _text(error.sqlstate), "sqlerrm": _text(error.message)}
         else:
             return
         finally:  # also where the body is going to run again
             if len(transaction.savepoints) > 1:
                 transaction.release(_SAVEPOINT)
-        yield from self.statements(caught.statements)
+        outer = self._variables
+        self._variables = outer | about_error
+        try:
+            yield from self.statements(caught.statements)
+        finally:
+            self._variables = outer | {"found": self._variables["found"]}
+
+    def _with_variables(self, node: Statement) -> Statement:
+        """Return the statement with the current values attached to the names of FOUND, SQLSTATE and SQLERRM."""
+        if not isinstance(node, _SEE_VARIABLES) or not self._references(node):
+            return node
+        node = deepcopy(node)
+        for reference in self._references(node):
+            reference.variable = self._variables[reference.names[0]]
+        return node
+
+    def _references(self, node: Statement) -> list[syntax.ColumnReference]:
+        query = node.query if isinstance(node, syntax_commands.CreateTable) else node
+        names = [item for item in walk(query) if isinstance(item, syntax.ColumnReference) and not item.star]
+        return [item for item in names if len(item.names) == 1 and item.names[0] in self._variables]
 
     def _statement(self, statement: procedural.Statement) -> Steps:
         if isinstance(statement, procedural.Block):
@@ -173,8 +199,10 @@ class _Execution:
         elif isinstance(statement, procedural.Raise):
             yield from self._raise(statement)
 
-    def _run(self, parsed: Parsed, *, discards: bool = False) -> Steps:
-        client, node = self._client, parsed.statement
+    def _run(self, parsed: Parsed, *, discards: bool = False, dynamic: bool = False) -> Steps:
+        """Run one SQL statement. A `dynamic` one comes from EXECUTE: it sees no variables and does not set FOUND."""
+        client = self._client
+        node = parsed.statement if dynamic else self._with_variables(parsed.statement)
         if isinstance(node, _REFUSED):
             raise unsupported(f"{parsed.source.split(maxsplit=1)[0].upper()} in DO")
         try:
@@ -185,7 +213,9 @@ class _Execution:
             if not isinstance(node, PLANNABLE):
                 yield from self._settle(partial(self._command, client, node, parsed.source))
                 return
-            planned, _ = yield from self._settle(partial(self._first_row, node, takes_rows=discards))
+            planned, _, found = yield from self._settle(partial(self._first_row, node, takes_rows=discards))
+            if not dynamic:
+                self._variables["found"] = _boolean(found)
             if discards or not planned.columns:
                 return
         except SqlError as error:
@@ -196,24 +226,31 @@ class _Execution:
         reads = planned.tag == "SELECT"
         raise SqlError("42601", "query has no destination for result data", hint=hint if reads else None)
 
-    def _first_row(self, node: Statement, *, takes_rows: bool) -> Generator[Signal, None, tuple[PlannedStatement, Any]]:
-        """Plan a statement and run it to its end: the plan, and its first row or None. One with a result is run only if the caller `takes_rows`."""
+    def _first_row(
+        self, node: Statement, *, takes_rows: bool
+    ) -> Generator[Signal, None, tuple[PlannedStatement, Any, bool]]:
+        """Plan a statement and run it to its end; one with a result is run only if the caller `takes_rows`.
+
+        Returns the plan, the first row or None, and whether any row was returned or written.
+        """
         client = self._client
         planned = client.gateway.plan_inner(client.context, node, NO_ARGUMENTS)
-        first = None
-        if takes_rows or not planned.columns:
-            for batch in planned.steps(client.runner.start(planned, ())):
-                if isinstance(batch, list):
-                    if first is None and batch:
-                        first = batch[0]
-                    yield TICK
-                else:
-                    yield batch
-        return planned, first
+        if planned.columns and not takes_rows:
+            return planned, None, False
+        first, state = None, client.runner.start(planned, ())
+        for batch in planned.steps(state):
+            if isinstance(batch, list):
+                if first is None and batch:
+                    first = batch[0]
+                yield TICK
+            else:
+                yield batch
+        return planned, first, first is not None or state.processed > 0
 
     def _value(self, query: Parsed) -> Generator[Signal, None, tuple[Any, int]]:
         """The value that an expression has, and its type."""
-        planned, row = yield from self._settle(partial(self._first_row, query.statement, takes_rows=True))
+        node = self._with_variables(query.statement)
+        planned, row, _ = yield from self._settle(partial(self._first_row, node, takes_rows=True))
         if len(planned.columns) != 1:
             raise SqlError("42601", f"query returned {len(planned.columns)} columns")
         return (None if row is None else row[0]), planned.columns[0].type
@@ -234,7 +271,7 @@ class _Execution:
         if value is None:
             raise SqlError("22004", "query string argument of EXECUTE is null")
         for parsed in client.gateway.parse(output_text(value, kind, client.context)):
-            yield from self._run(parsed, discards=True)
+            yield from self._run(parsed, discards=True, dynamic=True)
 
     def _raise(self, statement: procedural.Raise) -> Steps:
         client = self._client
@@ -250,6 +287,14 @@ class _Execution:
         client.context.send(SqlError(sqlstate, message, context=_where(statement), severity=statement.severity))
 
 
+def _boolean(value: bool) -> syntax.Expression:
+    return syntax.Constant(kind="boolean", value="true" if value else "false")
+
+
+def _text(value: str) -> syntax.Expression:
+    return syntax.Cast(syntax.Constant(kind="string", value=value), syntax.TypeName(["pg_catalog", "text"]))
+
+
 def _put_back(prepared: dict[str, PreparedStatement], before: dict[str, PreparedStatement]) -> None:
     prepared.clear()
     prepared.update(before)
@@ -258,6 +303,8 @@ def _put_back(prepared: dict[str, PreparedStatement], before: dict[str, Prepared
 def _handler(block: procedural.Block, error: SqlError) -> procedural.Handler | None:
     """The first that names the error, its class (…000), or OTHERS."""
     code = error.sqlstate
+    if code.startswith(_NEVER_CAUGHT):
+        return None
     for handler in block.handlers:
         if handler.sqlstates is None:
             if code != _QUERY_CANCELED:

@@ -419,7 +419,9 @@ class PlanDescriber:
         if isinstance(path, VirtualPath) and path.key is not None:
             position, value = path.key
             found["Node Type"], found["Index Name"] = "Index Scan", plan.relation.name
-            found["Index Cond"] = f"({plan.relation.columns[position][0]} = {self._texts.condition(value)})"
+            shown = self._texts.condition(value)
+            shown = f"ANY ({shown})" if path.key_is_array else shown
+            found["Index Cond"] = f"({plan.relation.columns[position][0]} = {shown})"
         elif isinstance(path, VirtualPath) and (path.conditions or path.reverse):
             found["Node Type"] = "Index Scan"
             found["Scan Direction"] = "Backward" if path.reverse else "Forward"

@@ -29,7 +29,7 @@ from frontend.information import (
 from frontend.isolation.transaction import Transaction
 from frontend.isolation.verdicts import refusal
 from frontend.parameters.setting_rights import may_examine
-from frontend.parameters.settings import definitions, postgresql_fact
+from frontend.parameters.settings import definitions, postgresql_fact, without_unit
 from frontend.session import index_jobs, lock_rows, webhook_changes
 from frontend.session.access_files import mapping_rows, rule_rows
 from frontend.session.client import clients_of
@@ -275,10 +275,11 @@ class SessionInformation:
             definition = table[lowered]
             fact = postgresql_fact(lowered)
             value = settings.get(lowered) or ""
+            unit = definition.unit or (fact["unit"] if fact else None)
             yield SettingRow(
                 definition.name,
-                settings.plain_amount(lowered) if definition.unit else value,
-                definition.unit or (fact["unit"] if fact else None),
+                without_unit(value, unit),
+                unit,
                 fact["category"] if fact else "Customized Options",
                 definition.effect,
                 (fact["context"] if fact else "user") if definition.settable else "internal",
@@ -287,8 +288,8 @@ class SessionInformation:
                 fact["min_val"] if fact else None,
                 fact["max_val"] if fact else None,
                 fact["enumvals"] if fact else None,
-                definition.default,
-                definition.default,
+                without_unit(definition.default, unit),
+                without_unit(settings.reset_value(lowered), unit),
             )
 
     def access_rules(self) -> Iterator[AccessRuleRow]:

@@ -36,6 +36,7 @@ if TYPE_CHECKING:
 
 _ACTIONS = {"a": "", "r": "RESTRICT", "c": "CASCADE", "n": "SET NULL", "d": "SET DEFAULT"}
 _REGCLASS = re.compile(r"'((?:[^']|'')*)'::regclass")
+_NAME_PART = re.compile(r'"((?:[^"]|"")*)"|([^".]+)')
 _FUNCTION_CALL = re.compile(r'[a-z_"][\w".]*\(.*\)\Z', re.IGNORECASE | re.DOTALL)
 
 
@@ -113,14 +114,13 @@ def _shortened(context: Context, text: str) -> str:
         return text
 
     def shortened(match: re.Match[str]) -> str:
-        name = match.group(1).replace("''", "'")
-        for item in context.catalog.objects.values():
-            if (
-                isinstance(item, Sequence)
-                and f"{quote_identifier(schema_name(context.catalog, item))}.{quote_identifier(item.name)}" == name
-            ):
-                return "'" + relation_text(context, item).replace("'", "''") + "'::regclass"
-        return match.group(0)
+        parts = _NAME_PART.findall(match.group(1).replace("''", "'"))
+        names = [plain or quoted.replace('""', '"') for quoted, plain in parts]
+        schema = context.catalog.schema(names[0]) if len(names) == 2 else None
+        item = None if schema is None else context.catalog.relation(schema.oid, names[1])
+        if not isinstance(item, Sequence):
+            return match.group(0)
+        return "'" + relation_text(context, item).replace("'", "''") + "'::regclass"
 
     return _REGCLASS.sub(shortened, text)
 

@@ -9,14 +9,16 @@ from collections.abc import Callable, Generator, Iterator
 from typing import Any, cast
 
 from frontend.access_lists import access_of
-from frontend.builtin.catalogue import Proc, proc_by_oid
+from frontend.builtin import facts
+from frontend.builtin.catalogue import Proc, proc_by_oid, procs_by_name
 from frontend.builtin.registry import scalar, set_returning
 from frontend.context import Context
-from frontend.errors import SqlError
+from frontend.errors import SqlError, unsupported
 from frontend.information import DatabaseActivity, TableActivity
 from frontend.keywords import BARE_LABELS, KEYWORDS, quote_identifier
 from frontend.rights import denied, object_kind
 from frontend.system import definitions, object_names, registry
+from frontend.system.information_schema import type_columns
 from frontend.system.privileges import PRIVILEGES_BY_LETTER
 from frontend.system.publications import describe_entry
 from frontend.system.relations import (
@@ -34,7 +36,7 @@ from frontend.system.relations import (
 from frontend.system.statistics import analyze_count, postgres_time
 from frontend.system.updatability import writable_columns
 from frontend.types.arrays import flatten
-from frontend.types.registry import format_type
+from frontend.types.registry import format_type, is_known_type
 from storage.catalog import (
     READ_ALL_STATS_ROLE_OID,
     AnyView,
@@ -50,6 +52,7 @@ from storage.catalog import (
     UserType,
     View,
 )
+from storage.records import Record, record_class
 from storage.type_forms import array_of
 
 # ── definitions ─────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -97,8 +100,12 @@ def pg_get_viewdef_by_name(context: Context, name: str, pretty: bool = False) ->
 
 
 @scalar("pg_get_expr(pg_node_tree,oid)", "pg_get_expr(pg_node_tree,oid,bool)", context=True)
-def pg_get_expr(context: Context, text: str, relation: int, pretty: bool = False) -> str:
+def pg_get_expr(context: Context, text: str, relation: int, pretty: bool = False) -> str | None:
     """The catalogue keeps SQL text where PostgreSQL keeps a tree; what remains is to drop schemas that are not needed."""
+    if text == "<>":
+        return None
+    if text.startswith("({QUERY"):
+        raise SqlError("22023", "input is a query, not an expression")
     shown = definitions.expression_text(context, text)
     return definitions.pretty(shown) if pretty else shown
 
@@ -217,6 +224,11 @@ def _arguments(proc: Proc, *, with_defaults: bool) -> str:
                 text += f" DEFAULT {defaults[place - 1]}"
         parts.append(text)
     return ", ".join(parts)
+
+
+@scalar("oidvectortypes(oidvector)", context=True)
+def oidvectortypes(context: Context, types: list[int]) -> str:
+    return ", ".join([definitions.type_text(context, oid) for oid in types])
 
 
 @scalar("pg_get_function_arguments(oid)")
@@ -394,6 +406,148 @@ def pg_sequence_parameters(context: Context, oid: int) -> Iterator[tuple[Any, ..
         yield (item.start, item.minimum, item.maximum, item.increment, item.cycle, item.cache, item.type)
 
 
+# ── properties of indexes (PostgreSQL's manual, tables 9.75 to 9.77) ────────────────────────────────────────────────
+
+_METHOD_PROPERTIES = {
+    "can_order": {"btree"},
+    "can_unique": {"btree"},
+    "can_multi_col": {"btree", "gist", "gin", "brin"},
+    "can_exclude": {"btree", "hash", "gist", "spgist"},
+    "can_include": {"btree", "gist", "spgist"},
+}
+_INDEX_PROPERTIES = {
+    "clusterable": {"btree", "gist"},
+    "index_scan": {"btree", "hash", "gist"},
+    "bitmap_scan": {"btree", "hash", "gist", "gin"},
+    "backward_scan": {"btree", "hash"},
+}
+"""The access methods that have each property."""
+
+
+@scalar("pg_indexam_has_property(oid,text)")
+def pg_indexam_has_property(oid: int, name: str) -> bool | None:
+    method = next((row[1] for row in facts.builtin_rows("pg_am") if row[0] == oid and row[3] == "i"), None)
+    methods = _METHOD_PROPERTIES.get(name.lower())
+    return None if method is None or methods is None else method in methods
+
+
+@scalar("pg_index_has_property(regclass,text)", context=True)
+def pg_index_has_property(context: Context, oid: int, name: str) -> bool | None:
+    index, methods = context.catalog.objects.get(oid), _INDEX_PROPERTIES.get(name.lower())
+    return index.method in methods if isinstance(index, Index) and methods is not None else None
+
+
+@scalar("pg_index_column_has_property(regclass,int4,text)", context=True)
+def pg_index_column_has_property(context: Context, oid: int, column: int, name: str) -> bool | None:
+    index = context.catalog.objects.get(oid)
+    if not isinstance(index, Index) or not 0 < column <= len(index.key) + len(index.include):
+        return None
+    is_btree, is_key = index.method == "btree", column <= len(index.key)
+    properties = {"orderable": is_btree and is_key, "distance_orderable": False, "returnable": is_btree}
+    if is_key:
+        part = index.key[column - 1]
+        properties |= {
+            "asc": is_btree and not part.descending,
+            "desc": is_btree and part.descending,
+            "nulls_first": is_btree and part.nulls_first,
+            "nulls_last": is_btree and not part.nulls_first,
+            "search_array": is_btree,
+            "search_nulls": is_btree,
+        }
+    return properties.get(name.lower())
+
+
+# ── the helper functions of information_schema, which tools call in their own versions of its views ─────────────────
+
+
+def _true_type(attribute: Record, kind: Record, of_domain: str, of_column: str) -> Any:
+    column, row = dict(zip(attribute.names, attribute, strict=True)), dict(zip(kind.names, kind, strict=True))
+    if of_column not in column or of_domain not in row:
+        raise SqlError("42804", "the arguments must be rows of pg_attribute and pg_type")
+    return row[of_domain] if row["typtype"] == "d" else column[of_column]
+
+
+@scalar("information_schema._pg_truetypid(record,record)")
+def pg_truetypid(attribute: Record, kind: Record) -> Any:
+    return _true_type(attribute, kind, "typbasetype", "atttypid")
+
+
+@scalar("information_schema._pg_truetypmod(record,record)")
+def pg_truetypmod(attribute: Record, kind: Record) -> Any:
+    return _true_type(attribute, kind, "typtypmod", "atttypmod")
+
+
+def _type_column(column: str) -> Callable[[Context, int, int], Any]:
+    return lambda context, oid, typmod: (
+        type_columns(context.catalog, oid, typmod).get(column) if is_known_type(oid) else None
+    )
+
+
+for _helper, _column in {
+    "char_max_length": "character_maximum_length",
+    "char_octet_length": "character_octet_length",
+    "numeric_precision": "numeric_precision",
+    "numeric_precision_radix": "numeric_precision_radix",
+    "numeric_scale": "numeric_scale",
+    "datetime_precision": "datetime_precision",
+}.items():
+    scalar(f"information_schema._pg_{_helper}(oid,int4)", context=True)(_type_column(_column))
+
+
+# ── the functions that PostgreSQL's system views are made of ────────────────────────────────────────────────────────
+
+_VIEW_FUNCTIONS = {
+    "pg_available_extension_versions": "pg_available_extension_versions",
+    "pg_available_extensions": "pg_available_extensions",
+    "pg_cursor": "pg_cursors",
+    "pg_get_replication_slots": "pg_replication_slots",
+    "pg_hba_file_rules": "pg_hba_file_rules",
+    "pg_ident_file_mappings": "pg_ident_file_mappings",
+    "pg_lock_status": "pg_locks",
+    "pg_prepared_statement": "pg_prepared_statements",
+    "pg_show_all_settings": "pg_settings",
+    "pg_stat_get_archiver": "pg_stat_archiver",
+    "pg_stat_get_recovery_prefetch": "pg_stat_recovery_prefetch",
+    "pg_stat_get_wal": "pg_stat_wal",
+    "pg_timezone_abbrevs": "pg_timezone_abbrevs",
+    "pg_timezone_names": "pg_timezone_names",
+}
+"""Here it is the other way round: each function returns columns of its view."""
+
+
+def _register_view_function(proc: Proc, view: str) -> None:
+    def rows(context: Context) -> Iterator[tuple[Any, ...]]:
+        relation = registry.find("pg_catalog", view)
+        assert relation is not None
+        names = [name for name, _, _ in relation.columns]
+        places = [names.index(name) for name, _ in proc.output_columns]
+        record = record_class(tuple([kind for _, kind in proc.output_columns]), tuple([names[at] for at in places]))
+        return (record([row[place] for place in places]) for row in relation.rows(context))
+
+    if proc.returns_set:
+        set_returning(f"{proc.name}()", context=True)(rows)
+    else:
+        scalar(f"{proc.name}()", context=True)(lambda context: next(rows(context)))
+
+
+for _function, _view_name in _VIEW_FUNCTIONS.items():
+    _register_view_function(procs_by_name(_function)[0], _view_name)
+
+
+@set_returning("pg_stat_get_progress_info(text)")
+def pg_stat_get_progress_info(command: str) -> Iterator[tuple[Any, ...]]:
+    """VACUUM has no work to do, so none is ever in progress."""
+    if command.upper() != "VACUUM":
+        raise unsupported(f"pg_stat_get_progress_info for {command}")
+    return iter(())
+
+
+@set_returning("pg_ls_waldir()")
+def pg_ls_waldir() -> Iterator[tuple[Any, ...]]:
+    """There are no WAL files. The node's metrics have the size of the journal."""
+    return iter(())
+
+
 # ── privileges as rows ──────────────────────────────────────────────────────────────────────────────────────────────
 
 
@@ -525,8 +679,10 @@ _ZERO_COUNTERS = (
     "xact_tuples_returned", "xact_tuples_fetched", "xact_tuples_inserted", "xact_tuples_updated", "xact_tuples_deleted",
     "xact_tuples_hot_updated", "xact_tuples_newpage_updated", "xact_blocks_fetched", "xact_blocks_hit",
     "db_blocks_fetched", "db_blocks_hit", "db_tuples_returned", "db_tuples_fetched", "db_conflict_all",
+    "db_conflict_bufferpin", "db_conflict_lock", "db_conflict_logicalslot", "db_conflict_snapshot",
+    "db_conflict_startup_deadlock", "db_conflict_tablespace",
 )  # fmt: skip
-_NO_TIMES = ("lastscan", "last_vacuum_time", "last_autovacuum_time")
+_NO_TIMES = ("lastscan", "last_vacuum_time", "last_autovacuum_time", "db_stat_reset_time")
 
 
 def _constant(value: int | None) -> Callable[[int], int | None]:

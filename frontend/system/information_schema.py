@@ -20,7 +20,7 @@ from frontend.sql.parser import syntax
 from frontend.system import registry
 from frontend.system.definitions import expression_text, not_null_name, parenthesised, schema_name, view_definition
 from frontend.system.privileges import PRIVILEGES_BY_LETTER
-from frontend.system.registry import Row, rows_of
+from frontend.system.registry import Objects, Row, VirtualRelation, rows_by_object, rows_of
 from frontend.system.updatability import writable_columns
 from frontend.system.views import owner_name
 from frontend.types.facts import type_facts
@@ -67,8 +67,13 @@ def _yes(flag: bool) -> str:
     return "YES" if flag else "NO"
 
 
-def _relations(context: Context) -> Iterator[tuple[str, Table | View]]:
-    for item in context.catalog.objects.values():
+def _system_relations(objects: Objects) -> Iterator[VirtualRelation]:
+    return (item for item in objects if isinstance(item, VirtualRelation))
+
+
+def _relations(context: Context, objects: Objects | None = None) -> Iterator[tuple[str, Table | View]]:
+    """Yield the tables and views among `objects` (None: the whole catalog), each with its schema's name."""
+    for item in context.catalog.objects.values() if objects is None else objects:
         if isinstance(item, Table | View) and not isinstance(item, MaterializedView):
             yield schema_name(context.catalog, item), item
 
@@ -95,22 +100,20 @@ def _schemata(context: Context) -> Iterator[Row]:
             )
 
 
-@rows_of(SCHEMA, "tables")
-def _tables(context: Context) -> Iterator[Row]:
+@rows_by_object(SCHEMA, "tables", keys=("table_name",))
+def _tables(context: Context, objects: Objects) -> Iterator[Row]:
     database = context.database_name
-    kinds = {row[0]: row[16] for row in facts.system_class_rows()}
-    for relation in registry.all_relations():
-        is_view = kinds.get(relation.oid, "v") == "v"
+    for relation in _system_relations(objects):
         yield information_row(
             "tables",
             table_catalog=database,
             table_schema=relation.schema,
             table_name=relation.name,
-            table_type="VIEW" if is_view else "BASE TABLE",
+            table_type="BASE TABLE" if relation.is_table else "VIEW",
             is_insertable_into="NO",
             is_typed="NO",
         )
-    for schema, item in _relations(context):
+    for schema, item in _relations(context, objects):
         yield information_row(
             "tables",
             table_catalog=database,
@@ -126,9 +129,9 @@ def _tables(context: Context) -> Iterator[Row]:
         )
 
 
-@rows_of(SCHEMA, "views", from_catalog=False)
-def _views(context: Context) -> Iterator[Row]:
-    for schema, item in _relations(context):
+@rows_by_object(SCHEMA, "views", keys=("table_name",), by_search_path=True)
+def _views(context: Context, objects: Objects) -> Iterator[Row]:
+    for schema, item in _relations(context, objects):
         if isinstance(item, View):
             writable = _yes(bool(writable_columns(context, item)))
             yield information_row(
@@ -239,10 +242,10 @@ def _identity_columns(catalog: Catalog, column: Column) -> dict[str, Any]:
     }
 
 
-@rows_of(SCHEMA, "columns", from_catalog=False)
-def _columns(context: Context) -> Iterator[Row]:
+@rows_by_object(SCHEMA, "columns", keys=("table_name",), by_search_path=True)
+def _columns(context: Context, objects: Objects) -> Iterator[Row]:
     database = context.database_name
-    for relation in registry.all_relations():
+    for relation in _system_relations(objects):
         for number, (name, type_oid, typmod) in enumerate(relation.columns, 1):
             yield information_row(
                 "columns",
@@ -261,7 +264,7 @@ def _columns(context: Context) -> Iterator[Row]:
                 is_updatable="NO",
                 **type_columns(context.catalog, type_oid, typmod),
             )
-    for schema, item in _relations(context):
+    for schema, item in _relations(context, objects):
         writable = writable_columns(context, item) if isinstance(item, View) else frozenset()
         for column in item.columns:
             if column.dropped:
@@ -321,10 +324,10 @@ def _column_udt_usage(context: Context) -> Iterator[Row]:
                 yield (database, udt["udt_schema"], udt["udt_name"], database, schema, item.name, column.name)
 
 
-@rows_of(SCHEMA, "element_types")
-def _element_types(context: Context) -> Iterator[Row]:
+@rows_by_object(SCHEMA, "element_types", keys=("object_name",))
+def _element_types(context: Context, objects: Objects) -> Iterator[Row]:
     database = context.database_name
-    for schema, item in _relations(context):
+    for schema, item in _relations(context, objects):
         for column in item.columns:
             element = type_by_oid(column.type).element
             if column.dropped or not element:
@@ -350,17 +353,17 @@ def _element_types(context: Context) -> Iterator[Row]:
 _CONSTRAINT_TYPES = {"p": "PRIMARY KEY", "u": "UNIQUE", "c": "CHECK", "f": "FOREIGN KEY"}
 
 
-def _constraints(context: Context) -> Iterator[tuple[str, Table, Constraint]]:
-    for schema, item in _relations(context):
+def _constraints(context: Context, objects: Objects | None = None) -> Iterator[tuple[str, Table, Constraint]]:
+    for schema, item in _relations(context, objects):
         if isinstance(item, Table):
             for constraint in item.constraints:
                 yield schema, item, constraint
 
 
-@rows_of(SCHEMA, "table_constraints")
-def _table_constraints(context: Context) -> Iterator[Row]:
+@rows_by_object(SCHEMA, "table_constraints", keys=("table_name",))
+def _table_constraints(context: Context, objects: Objects) -> Iterator[Row]:
     database = context.database_name
-    for schema, table, constraint in _constraints(context):
+    for schema, table, constraint in _constraints(context, objects):
         index = context.catalog.objects.get(constraint.index)
         distinct = None
         if constraint.kind == "u":
@@ -369,7 +372,7 @@ def _table_constraints(context: Context) -> Iterator[Row]:
             database, schema, constraint.name, database, schema, table.name, _CONSTRAINT_TYPES[constraint.kind],
             _yes(constraint.deferrable), _yes(constraint.initially_deferred), "YES", distinct,
         )  # fmt: skip
-    for schema, item in _relations(context):
+    for schema, item in _relations(context, objects):
         if isinstance(item, Table):
             for column in item.columns:
                 if column.not_null and not column.dropped:
@@ -398,10 +401,10 @@ def _check_constraints(context: Context) -> Iterator[Row]:
                     yield (database, schema, not_null_name(item, column), f"{column.name} IS NOT NULL")
 
 
-@rows_of(SCHEMA, "key_column_usage")
-def _key_column_usage(context: Context) -> Iterator[Row]:
+@rows_by_object(SCHEMA, "key_column_usage", keys=("table_name",))
+def _key_column_usage(context: Context, objects: Objects) -> Iterator[Row]:
     database, catalog = context.database_name, context.catalog
-    for schema, table, constraint in _constraints(context):
+    for schema, table, constraint in _constraints(context, objects):
         if constraint.kind not in "puf":
             continue
         unique_positions: dict[int, int] = {}
@@ -520,20 +523,20 @@ def _granted(catalog: Catalog, acl: Acl, owner: int) -> Iterator[tuple[str, str,
             yield owner_name(catalog, grantor), to, letter, _yes(letter + "*" in held or grantee == owner)
 
 
-@rows_of(SCHEMA, "table_privileges", "role_table_grants")
-def _table_privileges(context: Context) -> Iterator[Row]:
+@rows_by_object(SCHEMA, "table_privileges", "role_table_grants", keys=("table_name",))
+def _table_privileges(context: Context, objects: Objects) -> Iterator[Row]:
     database = context.database_name
-    for schema, item in _relations(context):
+    for schema, item in _relations(context, objects):
         for grantor, grantee, letter, grantable in _granted(context.catalog, access_of(item).acl, item.owner):
             privilege = PRIVILEGES_BY_LETTER[letter]
             yield (grantor, grantee, database, schema, item.name, privilege, grantable, _yes(letter == "r"))
 
 
-@rows_of(SCHEMA, "column_privileges", "role_column_grants")
-def _column_privileges(context: Context) -> Iterator[Row]:
+@rows_by_object(SCHEMA, "column_privileges", "role_column_grants", keys=("table_name",))
+def _column_privileges(context: Context, objects: Objects) -> Iterator[Row]:
     """What is granted on the whole relation counts for each column."""
     database = context.database_name
-    for schema, item in _relations(context):
+    for schema, item in _relations(context, objects):
         for column in item.columns:
             if column.dropped:
                 continue

@@ -8,7 +8,9 @@ in Boreal (foreign servers, large objects …).
 
 Most rows depend on nothing but the catalog, which is immutable: they are computed once a catalog and kept until another
 catalog is asked about (`from_catalog=True`). Such relations also answer equality look-ups (`lookup`) from an index that is
-built when a column is first looked up, so that the nested loops of psql and the drivers do not scan.
+built when a column is first looked up, so that the nested loops of psql and the drivers do not scan. A relation that is
+registered with `@rows_by_object` answers a look-up by a table's name or OID from that table alone, so the first query
+after DDL does not cost in proportion to the database.
 """
 
 from __future__ import annotations
@@ -18,15 +20,25 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import cache
 from importlib import import_module
 from itertools import chain
-from typing import Any, NamedTuple
+from typing import Any
 
 from frontend.builtin import facts
 from frontend.context import Context
 from frontend.safepoints import FOR_ALL
 from frontend.sql.plan.virtual_relations import Reading
 from frontend.system.visibility import RULES, Shown, shown_to
-from storage.catalog import INFORMATION_SCHEMA_OID, PG_CATALOG_OID, SYS_SCHEMA_OID
+from frontend.types.arrays import flatten
+from storage.catalog import (
+    INFORMATION_SCHEMA_OID,
+    PG_CATALOG_OID,
+    SYS_SCHEMA_OID,
+    Catalog,
+    CatalogObject,
+    CompositeType,
+    Table,
+)
 from storage.catalog import Sequence as SequenceRecord
+from storage.optimizations import ENABLED
 
 Row = tuple[Any, ...]
 RowsFunction = Callable[[Context], Iterable[Row]]
@@ -69,20 +81,27 @@ _OWN = 0
 """In place of a database's OID: a catalogue that only one session has."""
 
 
-class _Kept(NamedTuple):
-    """The rows of a relation for one catalogue, and by the values of the columns that were asked for (position from 0)."""
-
-    catalog: object
-    rows: list[Row]
-    indexes: dict[int, dict[Any, list[Row]]]
+PARTIAL_LOOKUPS_MAX = 64
+"""After so many different look-ups in one catalog, computing all rows once is cheaper than going on."""
 
 
-def _add_index(kept: _Kept, position: int) -> dict[Any, list[Row]]:
-    index: dict[Any, list[Row]] = {}
-    for row in kept.rows:
-        index.setdefault(row[position], []).append(row)
-    kept.indexes[position] = index
-    return index
+class _Kept:
+    """What has been computed of a relation for one catalog and, where the rows depend on it, one search path.
+
+    Attributes:
+        rows: all rows; None until a statement needs them.
+        indexes: of `rows`, by column position (from 0) and value.
+        found: results of the look-ups that were answered without `rows`, by column position and value.
+    """
+
+    __slots__ = ("catalog", "found", "indexes", "rows", "search_path")
+
+    def __init__(self, catalog: Catalog, search_path: Sequence[str] | None) -> None:
+        self.catalog = catalog
+        self.search_path = search_path
+        self.rows: list[Row] | None = None
+        self.indexes: dict[int, dict[Any, list[Row]]] = {}
+        self.found: dict[tuple[int, Any], list[Row]] = {}
 
 
 class VirtualRelation:
@@ -93,12 +112,12 @@ class VirtualRelation:
         columns: (name, type OID, typmod); attribute numbers count from 1.
         row_type: OID of its row type, 0 for relations of sys.
         not_null: for each column, whether pg_attribute calls it not null.
-        conditioned, order: see `frontend.sql.plan.virtual_relations`.
+        conditioned, order, lookup_keys: see `frontend.sql.plan.virtual_relations`.
     """
 
     __slots__ = (
         "_batches", "_from_catalog", "_kept", "_overlay", "_rows", "columns", "conditioned", "name", "not_null", "oid", "order", "row_type",
-        "schema", "schema_oid",
+        "schema", "schema_oid", "_by_search_path", "_rows_about", "lookup_keys",
     )  # fmt: skip
 
     def __init__(
@@ -122,6 +141,9 @@ class VirtualRelation:
         self._rows: RowsFunction | None = None
         self._batches: BatchesFunction | None = None
         self._from_catalog = False
+        self._by_search_path = False
+        self._rows_about: ObjectRowsFunction | None = None
+        self.lookup_keys: frozenset[int] = frozenset()
         self._overlay: Overlay | None = None
         self._kept: dict[int, _Kept] = {}
 
@@ -132,6 +154,11 @@ class VirtualRelation:
     def is_indexed(self) -> bool:
         """Whether `lookup` costs less than all rows."""
         return self._from_catalog and self._rows is not None
+
+    @property
+    def is_table(self) -> bool:
+        """Whether it is a table in PostgreSQL, and so has system columns; the others are views."""
+        return self.schema != "sys" and self.oid not in facts.system_view_oids()
 
     @property
     def description(self) -> str:
@@ -165,41 +192,120 @@ class VirtualRelation:
             return ()
         if not self._from_catalog:
             return function(context)
-        rows, overlay = self._current(function, context).rows, self._overlay
+        rows, overlay = self._kept_rows(self._current(context), context), self._overlay
         return rows if overlay is None else [overlay(row, context) for row in rows]
 
-    def _current(self, function: RowsFunction, context: Context) -> _Kept:
-        """The rows of the session's catalogue. All sessions share them, and a statement may be left at any place: what is kept is whole."""
-        catalog = context.catalog
+    def _current(self, context: Context) -> _Kept:
+        """Return what is kept for the session's catalog.
+
+        All sessions share it, and a statement may be interrupted anywhere, so only complete results are put in.
+        """
+        catalog, path = context.catalog, context.search_path if self._by_search_path else None
         place = catalog.database_oid if catalog.version >= 0 else _OWN  # which does not displace that of all others
         kept = self._kept.get(place)
-        if kept is None or kept.catalog is not catalog:
-            kept = _Kept(catalog, list(function(context)), {})
+        if kept is None or kept.catalog is not catalog or kept.search_path != path:
+            kept = _Kept(catalog, path)
             if place not in self._kept and len(self._kept) >= DATABASES_KEPT_MAX:
                 self._kept = {}
             self._kept[place] = kept
         return kept
 
+    def _kept_rows(self, kept: _Kept, context: Context) -> list[Row]:
+        assert self._rows is not None
+        if kept.rows is None:
+            kept.rows = list(self._rows(context))
+        return kept.rows
+
+    def _kept_lookup(self, position: int, value: Any, context: Context) -> list[Row]:
+        kept = self._current(context)
+        index = kept.indexes.get(position)
+        if index is not None:
+            return index.get(value, [])
+        if (position, value) in kept.found:
+            return kept.found[position, value]
+        if position in self.lookup_keys and len(kept.found) < PARTIAL_LOOKUPS_MAX and ENABLED.partial_catalogs:
+            assert self._rows_about is not None
+            rows = self._rows_about(context, _objects_for(context.catalog, value))
+            found = kept.found[position, value] = [row for row in rows if row[position] == value]
+            return found
+        index = {}
+        for row in self._kept_rows(kept, context):
+            index.setdefault(row[position], []).append(row)
+        kept.indexes[position] = index
+        return index.get(value, [])
+
     def lookup(self, position: int, value: Any, context: Context) -> Iterable[Row]:
         """The rows whose column at `position` (from 0) equals `value`; NULL equals nothing."""
         if value is None:
             return ()
-        function = self._rows
-        if function is None or not self._from_catalog or isinstance(value, list):
+        if not self.is_indexed or isinstance(value, list):
             return [row for row in self.rows(context) if row[position] == value]
-        kept = self._current(function, context)
-        index = kept.indexes.get(position)
-        if index is None:
-            index = _add_index(kept, position)
-        found = index.get(value, [])
+        found = self._kept_lookup(position, value, context)
         if found and self._overlay is not None:
             overlay = self._overlay
             found = [overlay(row, context) for row in found]
         shown = self._shown(context) if found else None
         return found if shown is None else [seen for row in found if (seen := shown(row)) is not None]
 
+    def lookup_any(self, position: int, values: list[Any] | None, context: Context) -> Iterable[Row]:
+        """Return the rows whose column at `position` equals any element of an array, each row once."""
+        return [row for value in dict.fromkeys(flatten(values or [])) for row in self.lookup(position, value, context)]
 
-FOR_ALL.add(VirtualRelation._current, _add_index)
+
+FOR_ALL.add(VirtualRelation._kept_rows, VirtualRelation._kept_lookup)
+
+Objects = Collection[CatalogObject | VirtualRelation]
+ObjectRowsFunction = Callable[[Context, Objects], Iterable[Row]]
+
+
+def _objects_for(catalog: Catalog, key: object) -> Objects:
+    """Return the objects that a name or an OID may refer to, and the indexes of the tables among them.
+
+    These are the relations and types of that name in any schema, or the object with that OID, or the
+    object whose row type, array type or pg_class entry has the OID.
+    """
+    found: list[CatalogObject | VirtualRelation | None]
+    if isinstance(key, str):
+        found = [find(schema, key) for schema in SYSTEM_SCHEMAS]
+        found += catalog.named(key)
+    elif key == 0:  # "no relation", as in the constraints of domains
+        found = [*catalog.types]
+    else:
+        assert isinstance(key, int)
+        item = catalog.objects.get(key) or catalog.user_type(key) or catalog.relation_of_type(key)
+        found = [find_by_oid(key), item]
+        if item is None:
+            found += [each for each in catalog.types if isinstance(each, CompositeType) and each.relation == key]
+    indexes = [index for each in found if isinstance(each, Table) for index in catalog.indexes_of(each)]
+    # An index may have the name of a table in another schema, and must not come twice.
+    return {id(each): each for each in (*found, *indexes) if each is not None}.values()
+
+
+def rows_by_object(
+    schema: str, *names: str, keys: Collection[str], by_search_path: bool = False, overlay: Overlay | None = None
+) -> Callable[[ObjectRowsFunction], ObjectRowsFunction]:
+    """Register a function that computes the rows about the objects it is given, so that a look-up need not compute all.
+
+    Args:
+        keys: columns that hold the name or the OID of the object that a row is about; see `_objects_for`.
+        by_search_path: the rows also depend on the search path, as the texts of expressions do.
+        overlay: see `rows_of`.
+    """
+
+    def register(function: ObjectRowsFunction) -> ObjectRowsFunction:
+        def all_rows(context: Context) -> Iterable[Row]:
+            return function(context, [*all_relations(), *context.catalog.objects.values()])
+
+        all_rows.__doc__ = function.__doc__
+        rows_of(schema, *names, overlay=overlay)(all_rows)
+        for name in names:
+            relation = _relations()[schema, name]
+            places = {column: place for place, (column, _, _) in enumerate(relation.columns)}
+            relation.lookup_keys = frozenset([places[column] for column in keys])
+            relation._rows_about, relation._by_search_path = function, by_search_path
+        return function
+
+    return register
 
 
 def rows_of(
@@ -384,6 +490,7 @@ class SequenceRelation(VirtualRelation):
         self._rows = self._position
         self._batches = None
         self._from_catalog = False
+        self.lookup_keys = frozenset()
 
     def _position(self, context: Context) -> Iterable[Row]:
         last, is_called = context.system.sequence_position(self._sequence)

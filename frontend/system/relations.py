@@ -5,6 +5,7 @@ System relations describe themselves, too: their rows come from PostgreSQL's fac
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
 from functools import cache
 from typing import NamedTuple
@@ -12,9 +13,10 @@ from typing import NamedTuple
 from frontend.builtin import facts
 from frontend.builtin.catalogue import operator_named
 from frontend.context import Context
+from frontend.errors import SqlError
 from frontend.system import registry
 from frontend.system.definitions import acl_texts
-from frontend.system.registry import Row, rows_of
+from frontend.system.registry import Objects, Row, VirtualRelation, rows_by_object, rows_of
 from frontend.types.casts import is_binary_coercible, is_preferred
 from frontend.types.registry import LIKE_BUILT_IN, is_known_type
 from storage.catalog import (
@@ -199,18 +201,18 @@ def _class_row(
     )  # fmt: skip
 
 
-@rows_of("pg_catalog", "pg_class", overlay=_with_statistics)
-def _pg_class(context: Context) -> Iterator[Row]:
+@rows_by_object("pg_catalog", "pg_class", keys=("oid", "relname"), overlay=_with_statistics)
+def _pg_class(context: Context, objects: Objects) -> Iterator[Row]:
     yield from with_changed_acls(context.catalog, "relation", facts.system_class_rows(), _RELACL)
-    for relation in registry.all_relations():
-        if relation.schema == "sys":
+    for relation in objects:
+        if isinstance(relation, VirtualRelation) and relation.schema == "sys":
             yield (
                 relation.oid, relation.name, SYS_SCHEMA_OID, 0, 0, BOOTSTRAP_ROLE_OID, 0, 0, 0, 0, 0.0, 0, 0, False, False,
                 "p", "v", len(relation.columns), 0, False, False, False, False, False, True, "n", False, 0, 0, 0,
                 ["postgres=arwdDxt/postgres", "=r/postgres"], None, None,
             )  # fmt: skip
     catalog = context.catalog
-    for item in catalog.objects.values():
+    for item in objects:
         match item:
             case MaterializedView():
                 yield _class_row(
@@ -321,16 +323,10 @@ def _system_attributes(relation: int) -> Iterator[Row]:
 
 
 @cache
-def _system_relation_attributes() -> list[Row]:
-    rows: list[Row] = []
-    views = facts.system_view_oids()
-    for relation in registry.all_relations():
-        if relation.schema == "pg_catalog" and relation.oid not in views:
-            rows.extend(_system_attributes(relation.oid))
-        for number, (name, type_oid, typmod) in enumerate(relation.columns, 1):
-            rows.append(
-                _attribute(relation.oid, name, type_oid, number, typmod, not_null=relation.not_null[number - 1])
-            )
+def _system_relation_attributes(relation: VirtualRelation) -> list[Row]:
+    rows = list(_system_attributes(relation.oid)) if relation.is_table else []
+    for number, (name, type_oid, typmod) in enumerate(relation.columns, 1):
+        rows.append(_attribute(relation.oid, name, type_oid, number, typmod, not_null=relation.not_null[number - 1]))
     return rows
 
 
@@ -371,12 +367,13 @@ def key_column_name(table: Table, part: KeyPart, used: Sequence[str]) -> str:
     return name
 
 
-@rows_of("pg_catalog", "pg_attribute")
-def _pg_attribute(context: Context) -> Iterator[Row]:
-    yield from _system_relation_attributes()
+@rows_by_object("pg_catalog", "pg_attribute", keys=("attrelid",))
+def _pg_attribute(context: Context, objects: Objects) -> Iterator[Row]:
     catalog = context.catalog
-    for item in catalog.objects.values():
+    for item in objects:
         match item:
+            case VirtualRelation():
+                yield from _system_relation_attributes(item)
             case Table():
                 yield from _system_attributes(item.oid)
                 yield from _columns(catalog, item.oid, item.columns)
@@ -401,9 +398,9 @@ def _pg_attribute(context: Context) -> Iterator[Row]:
                 yield _attribute(item.oid, "is_called", 16, 3, not_null=True)
 
 
-@rows_of("pg_catalog", "pg_attrdef")
-def _pg_attrdef(context: Context) -> Iterator[Row]:
-    for item in context.catalog.objects.values():
+@rows_by_object("pg_catalog", "pg_attrdef", keys=("adrelid",))
+def _pg_attrdef(context: Context, objects: Objects) -> Iterator[Row]:
+    for item in objects:
         if isinstance(item, Table | View):
             for column in item.columns:
                 if column.default is not None and not column.dropped:
@@ -482,10 +479,10 @@ def _pg_opfamily(context: Context) -> Iterator[Row]:
         yield row[:5]
 
 
-@rows_of("pg_catalog", "pg_index")
-def _pg_index(context: Context) -> Iterator[Row]:
+@rows_by_object("pg_catalog", "pg_index", keys=("indexrelid", "indrelid"))
+def _pg_index(context: Context, objects: Objects) -> Iterator[Row]:
     catalog = context.catalog
-    for item in catalog.objects.values():
+    for item in objects:
         if not isinstance(item, Index):
             continue
         table = catalog.table(item.table)
@@ -531,10 +528,10 @@ def _equality(left: int, right: int) -> int:
     return 0 if operator is None else operator.oid
 
 
-@rows_of("pg_catalog", "pg_constraint")
-def _pg_constraint(context: Context) -> Iterator[Row]:
+@rows_by_object("pg_catalog", "pg_constraint", keys=("conrelid",))
+def _pg_constraint(context: Context, objects: Objects) -> Iterator[Row]:
     catalog = context.catalog
-    for item in catalog.objects.values():
+    for item in objects:
         if isinstance(item, Table | Domain):
             for constraint in item.constraints:
                 yield _constraint_row(catalog, item, constraint)
@@ -603,11 +600,39 @@ def _pg_sequence(context: Context) -> Iterator[Row]:
             )
 
 
-@rows_of("pg_catalog", "pg_rewrite")
-def _pg_rewrite(context: Context) -> Iterator[Row]:
-    for item in context.catalog.objects.values():
+_TOKEN_ESCAPES = re.compile(r'[ \n\t(){}\\]|^[<"0-9]|^[+-](?=[0-9.])')
+"""Characters that have a backslash before them in a name inside a node tree."""
+
+
+def _query_tree(context: Context, view: AnyView) -> str:
+    """Return a view's pg_rewrite.ev_action: a node tree with only the target list, with each column's origin."""
+    from frontend.sql.binder.queries import bind_query
+    from frontend.sql.binder.statement import StatementBinding
+    from frontend.sql.deparse.stored_text import parse_view
+
+    binding = StatementBinding(context.catalog, (), registry, context)
+    binding.row_security = False
+    try:
+        with binding.inside_view(view.name):
+            targets = bind_query(binding, parse_view(view.query), None).finish().columns
+    except SqlError:
+        return "<>"  # a view that cannot be read, such as a circular one, must not make pg_rewrite unreadable
+    entries = []
+    for column, target in zip(view.columns, targets, strict=True):
+        name = _TOKEN_ESCAPES.sub(r"\\\g<0>", column.name)
+        entries.append(
+            f"{{TARGETENTRY :resno {column.number} :resname {name} :resorigtbl {target.table} "
+            f":resorigcol {target.attribute} :resjunk false}}"
+        )
+    listed = f"({' '.join(entries)})" if entries else "<>"
+    return f"({{QUERY :commandType 1 :targetList {listed} :override 0}})"
+
+
+@rows_by_object("pg_catalog", "pg_rewrite", keys=("ev_class",))
+def _pg_rewrite(context: Context, objects: Objects) -> Iterator[Row]:
+    for item in objects:
         if isinstance(item, AnyView):
-            yield (rule_oid(item.oid), "_RETURN", item.oid, "1", "O", True, "<>", item.query)
+            yield (rule_oid(item.oid), "_RETURN", item.oid, "1", "O", True, "<>", _query_tree(context, item))
 
 
 @rows_of("pg_catalog", "pg_namespace")

@@ -77,6 +77,13 @@ def _pg_stat_ssl(context: Context) -> Iterator[Row]:
         yield (session.process_id, version is not None if seen else None, version, cipher, bits, *certificate)
 
 
+@rows_of("pg_catalog", "pg_stat_gssapi", from_catalog=False)
+def _pg_stat_gssapi(context: Context) -> Iterator[Row]:
+    for session in context.system.sessions():
+        if _sees(context, session):
+            yield (session.process_id, False, None, False, False)
+
+
 def _certificate(encoded: bytes) -> tuple[str, Decimal, str]:
     """Whom it names, its number, and who has signed it."""
     certificate = x509.load_der_x509_certificate(encoded)

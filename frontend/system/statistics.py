@@ -10,13 +10,16 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterator
+from decimal import Decimal
 
+from frontend.builtin import facts
 from frontend.context import Context
 from frontend.information import TableActivity
 from frontend.rights import may_tell
 from frontend.system.definitions import schema_name
 from frontend.system.registry import Row, rows_of
 from frontend.system.sessions import POSTGRES_EPOCH_US
+from frontend.types import oids
 from frontend.types.arrays import AnyArray
 from frontend.types.floats import round_to_float4
 from frontend.types.registry import type_by_oid
@@ -123,3 +126,25 @@ def _pg_stat_database(context: Context) -> Iterator[Row]:
             oid, name, sessions[oid], activity.committed, activity.rolled_back, 0, 0, 0, 0, activity.inserted, activity.updated, activity.deleted, 0,
             activity.temporary_files, activity.temporary_bytes, activity.deadlocks, None, None, 0.0, 0.0, 0.0, 0.0, 0.0, activity.sessions, 0, 0, 0, None,
         )  # fmt: skip
+
+
+@rows_of("pg_catalog", "pg_stat_database_conflicts")
+def _pg_stat_database_conflicts(context: Context) -> Iterator[Row]:
+    """No statement is ever cancelled by recovery."""
+    for database in context.catalog.databases:
+        yield (database.oid, database.name, 0, 0, 0, 0, 0, 0)
+
+
+def _idle_process(name: str) -> RowsFunction:
+    """Make the one row about a part of PostgreSQL that Boreal lacks: it has done nothing since the node started."""
+    zeros = {oids.INT4: 0, oids.INT8: 0, oids.FLOAT8: 0.0, oids.NUMERIC: Decimal(0)}
+
+    def rows(context: Context) -> Iterator[Row]:
+        columns, started = facts.catalog_relations()[name].columns, context.system.started_us()
+        yield tuple([started if column.name == "stats_reset" else zeros.get(column.type) for column in columns])
+
+    return rows
+
+
+for _name in ("pg_stat_archiver", "pg_stat_bgwriter", "pg_stat_recovery_prefetch", "pg_stat_wal"):
+    rows_of("pg_catalog", _name, from_catalog=False)(_idle_process(_name))

@@ -9,7 +9,7 @@ from frontend.builtin import facts
 from frontend.builtin.catalogue import procs_by_name
 from frontend.context import Context
 from frontend.system.definitions import acl_texts
-from frontend.system.registry import Row, rows_of
+from frontend.system.registry import Objects, Row, rows_by_object, rows_of
 from frontend.types.registry import LIKE_BUILT_IN
 from storage.catalog import (
     Catalog,
@@ -31,10 +31,10 @@ def _function(name: str) -> int:
     return procs_by_name(name)[0].oid
 
 
-@rows_of("pg_catalog", "pg_type")
-def _pg_type(context: Context) -> Iterator[Row]:
+@rows_by_object("pg_catalog", "pg_type", keys=("oid",))
+def _pg_type(context: Context, objects: Objects) -> Iterator[Row]:
     yield from facts.builtin_rows("pg_type")
-    for item in context.catalog.objects.values():
+    for item in objects:
         if isinstance(item, Table | View) and item.type:
             yield (
                 item.type, item.name, item.schema, item.owner, -1, False, "c", "C", False, True, ",", item.oid, 0, 0,

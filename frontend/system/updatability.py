@@ -22,6 +22,7 @@ def writable_columns(context: Context, view: View) -> frozenset[str]:
     from frontend.system import registry
 
     binding = StatementBinding(context.catalog, context.search_path, registry, context)
+    binding.row_security = False  # the answer is kept for all sessions, whatever their settings
     query = Query(binding)
     try:
         row_ids = new_row_ids(query, base_table(binding, view, "UPDATE"))

@@ -8,7 +8,7 @@ from frontend.context import Context
 from frontend.keywords import quote_identifier
 from frontend.system import registry
 from frontend.system.definitions import index_definition, schema_name, view_definition
-from frontend.system.registry import Row, rows_of
+from frontend.system.registry import Objects, Row, rows_by_object, rows_of
 from storage.catalog import Catalog, Index, MaterializedView, Sequence, Table, View
 
 
@@ -48,10 +48,10 @@ def _system_relations(kind: str) -> Iterator[Row]:
             yield (schemas[row[2]], row[1], "pg_global" if row[14] else None)
 
 
-@rows_of("pg_catalog", "pg_views", from_catalog=False)
-def _pg_views(context: Context) -> Iterator[Row]:
+@rows_by_object("pg_catalog", "pg_views", keys=("viewname",), by_search_path=True)
+def _pg_views(context: Context, objects: Objects) -> Iterator[Row]:
     catalog = context.catalog
-    for item in catalog.objects.values():
+    for item in objects:
         if isinstance(item, View):
             yield (
                 schema_name(catalog, item),
@@ -79,10 +79,10 @@ def _pg_matviews(context: Context) -> Iterator[Row]:
             )
 
 
-@rows_of("pg_catalog", "pg_indexes", from_catalog=False)
-def _pg_indexes(context: Context) -> Iterator[Row]:
+@rows_by_object("pg_catalog", "pg_indexes", keys=("tablename", "indexname"), by_search_path=True)
+def _pg_indexes(context: Context, objects: Objects) -> Iterator[Row]:
     catalog = context.catalog
-    for item in catalog.objects.values():
+    for item in objects:
         if isinstance(item, Index):
             table = catalog.table(item.table)
             yield (schema_name(catalog, table), table.name, item.name, None, index_definition(context, item))

@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 import struct
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from typing import Any
 
 from frontend.context import Context
@@ -30,8 +31,10 @@ def _malformed(text: str, detail: str) -> SqlError:
     return SqlError("22P02", f'malformed array literal: "{text}"', detail=detail)
 
 
-def parse_array(text: str, delimiter: str, element: Callable[[str], Any]) -> list[Any]:
-    """An array literal; `element` reads one element's text."""
+def parse_array(
+    text: str, delimiter: str, element: Callable[[str], Any], null: Callable[[], Any] = lambda: None
+) -> list[Any]:
+    """Parse an array literal; `element` reads one element's text, and `null` is called for each NULL element."""
     position = 0
     bounds: list[tuple[int, int]] = []
     while True:
@@ -64,7 +67,8 @@ def parse_array(text: str, delimiter: str, element: Callable[[str], Any]) -> lis
             raise _malformed(text, "Specified array dimensions do not match array contents.")
         if any(first != 1 for first, _ in bounds):
             raise _other_bounds()
-    return map_elements(element, value)
+    items = [null() if item is None else element(item) for item in flatten(value)]
+    return shape_items(items, dimensions(value))
 
 
 def _keep(text: str) -> str:
@@ -250,13 +254,16 @@ def array_behaviour(element_oid: int, delimiter: str, element: TypeBehaviour) ->
     """The array type over an element type."""
 
     def input_array(text: str, typmod: int, context: Context) -> list[Any]:
-        return parse_array(text, delimiter, lambda item: element.input(item, typmod, context))
+        return parse_array(
+            text, delimiter, lambda item: element.input(item, typmod, context), partial(element.check_null, context)
+        )
 
     def output_array(value: list[Any], context: Context) -> str:
         return format_array(value, delimiter, lambda item: element.output(item, context))
 
     def receive(data: bytes, typmod: int, context: Context) -> list[Any]:
-        return receive_array(data, element_oid, lambda item: element.receive(item, typmod, context))
+        null = partial(element.check_null, context)
+        return receive_array(data, element_oid, lambda item: element.receive(item, typmod, context), null=null)
 
     def send(value: list[Any], context: Context) -> bytes:
         return send_array(value, element_oid, lambda item: element.send(item, context))
@@ -331,7 +338,13 @@ def send_array(value: list[Any], element_oid: int, send: Callable[[Any], bytes],
     return b"".join(parts)
 
 
-def receive_array(data: bytes, element_oid: int, receive: Callable[[bytes], Any], lower_bound: int = 1) -> list[Any]:
+def receive_array(
+    data: bytes,
+    element_oid: int,
+    receive: Callable[[bytes], Any],
+    lower_bound: int = 1,
+    null: Callable[[], Any] = lambda: None,
+) -> list[Any]:
     """The reverse of `send_array`; 22P03 for anything that is not a whole array of the right elements."""
     if len(data) < 12:
         raise malformed_binary("insufficient data left in message")
@@ -369,7 +382,7 @@ def receive_array(data: bytes, element_oid: int, receive: Callable[[bytes], Any]
         size = struct.unpack_from(">i", data, position)[0]
         position += 4
         if size == -1:
-            items.append(None)
+            items.append(null())
             continue
         if size < 0 or len(data) < position + size:
             raise malformed_binary("insufficient data left in message")

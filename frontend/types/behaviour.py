@@ -28,6 +28,10 @@ def keep_value(value: Any, typmod: int, explicit: bool) -> Any:
     return value
 
 
+def accept_null(context: Context) -> None:
+    """Do nothing: the `check_null` of every type but domains."""
+
+
 def invalid_syntax(type_name: str, text: str, detail: str | None = None) -> SqlError:
     """22P02 in PostgreSQL's words."""
     return SqlError("22P02", f'invalid input syntax for type {type_name}: "{text}"', detail=detail)
@@ -45,7 +49,11 @@ def malformed_binary(what: str = "incorrect binary data format") -> SqlError:
 
 @dataclass(frozen=True, slots=True)
 class TypeBehaviour:
-    """See the module header. `sort_key` and `hash_key` are None where Python's own comparison and hashing are right."""
+    """See the module header. `sort_key` and `hash_key` are None where Python's own comparison and hashing are right.
+
+    `check_null` returns None, or raises if a domain forbids NULL. Containers call it for their NULL members, which
+    never reach `input` or `receive`.
+    """
 
     input: Input
     output: Output
@@ -60,3 +68,4 @@ class TypeBehaviour:
     binary_decoder: Callable[[int, Context], Decoder] | None = None
     sort_key: Callable[[Any], Any] | None = None
     hash_key: Callable[[Any], Any] | None = None
+    check_null: Callable[[Context], Any] = accept_null

@@ -122,7 +122,9 @@ def _read_integers(read: Callable[[str], Any], digits_max: int, texts: Texts) ->
 
 def _read_numbers(read: Callable[[str], Any], texts: Texts) -> Sequence[Any]:
     given = [text for text in texts if text is not None] if None in texts else texts
-    if _PLAIN_NUMBERS.fullmatch(" ".join(given)) is None:  # type: ignore[arg-type]
+    joined = " ".join(given)  # type: ignore[arg-type]
+    # A blank inside a field would pass for a separator.
+    if joined.count(" ") != len(given) - 1 or _PLAIN_NUMBERS.fullmatch(joined) is None:
         return _each(read, texts)
     return list(map(Decimal, texts)) if given is texts else [None if text is None else Decimal(text) for text in texts]  # type: ignore[arg-type]
 

@@ -87,7 +87,7 @@ def composite_behaviour(
         fields = list(split_record(text, len(attributes)))
         return make(
             [
-                None if field is None else behaviour.input(field, attribute.typmod, context)
+                behaviour.check_null(context) if field is None else behaviour.input(field, attribute.typmod, context)
                 for field, attribute, behaviour in zip(fields, attributes, behaviours, strict=True)
             ]
         )
@@ -111,7 +111,10 @@ def composite_behaviour(
                 )
             if size < -1 or len(data) < place + size:
                 raise malformed_binary("insufficient data left in message")
-            items.append(None if size < 0 else behaviour.receive(data[place : place + size], attribute.typmod, context))
+            field = data[place : place + size]
+            items.append(
+                behaviour.check_null(context) if size < 0 else behaviour.receive(field, attribute.typmod, context)
+            )
             place += max(size, 0)
         if place != len(data):
             raise malformed_binary()

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from frontend.builtin import catalogue
 from frontend.builtin.installed import written_name
 from frontend.context import Context
-from frontend.errors import SqlError
+from frontend.errors import SqlError, unsupported
 from frontend.types import oids
 from frontend.types.behaviour import TypeBehaviour, malformed_binary
 from frontend.types.integers import parse_unsigned
@@ -61,6 +61,8 @@ def _behaviour(oid: int) -> TypeBehaviour:
         if text.isdigit() and text.isascii():
             return parse_unsigned(text, "oid", 32)
         resolver = _RESOLVERS.get(oid)
+        if oid in (oids.REGCONFIG, oids.REGDICTIONARY):
+            raise unsupported(f'full-text search ({name} "{text}")')
         if resolver is None:
             raise SqlError("42704", f'{name} "{text}" does not exist')
         return resolver[1](text, context)

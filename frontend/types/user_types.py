@@ -136,6 +136,10 @@ def user_behaviour(oid: int, find: Find, form: TypeBehaviour) -> TypeBehaviour:
     def send(value: Any, context: Context) -> bytes:
         return _defined(oid, context, find).send(value, context)
 
+    def check_null(context: Context) -> None:
+        if isinstance(context.catalog.user_type(oid), Domain):
+            checked_in_domain(oid, None, context)
+
     def text_encoder(context: Context) -> Encoder:
         found = _defined(oid, context, find)
         return (
@@ -169,4 +173,5 @@ def user_behaviour(oid: int, find: Find, form: TypeBehaviour) -> TypeBehaviour:
         binary_decoder=binary_decoder,
         sort_key=form.sort_key,
         hash_key=form.hash_key,
+        check_null=check_null,
     )

@@ -8,6 +8,10 @@ from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
 
+import psycopg
+import pytest
+
+from tests.oracle import Oracle
 from tests.server import Server
 
 CLIENTS = 6
@@ -43,3 +47,45 @@ def test_at_once(boreal: Server) -> None:
         assert connection.execute("SELECT id, n FROM do_counter ORDER BY id").fetchall() == [(0, total), (1, total)]
         connection.execute("DROP TABLE do_counter")
         connection.execute("DROP TYPE do_kind")
+
+
+UNSUPPORTED = [
+    "CREATE FUNCTION f() RETURNS int RETURN 1",
+    "EXECUTE 'CREATE INDEX ON t USING brin (a)'",
+    "PERFORM to_tsvector('english', 'dogs')",
+    "PERFORM 'simple'::regdictionary",
+    "PERFORM pg_input_is_valid('[0:1]={1,2}', 'int[]')",
+    "ALTER TABLE t ADD s text COLLATE unicode",
+    "PERFORM 'a' COLLATE unicode",
+    "ALTER TABLE t ADD s information_schema.sql_identifier",
+    "PERFORM NULL::pg_class",
+    "PERFORM ctid FROM pg_class",
+    "PERFORM information_schema._pg_interval_type(1186, -1)",
+    "CREATE TABLE u (LIKE pg_tables)",
+    "COMMENT ON TABLE pg_class IS 'x'",
+    "COMMENT ON TYPE int4 IS 'x'",
+    "LOCK pg_class IN ACCESS SHARE MODE",
+    "DELETE FROM pg_enum WHERE false",
+    "SET LOCAL standard_conforming_strings = off",
+    "SET LOCAL password_encryption = md5",
+    "SELECT true INTO found",
+    "IF 1 THEN NULL; END IF",
+]
+
+
+@pytest.mark.parametrize("statement", UNSUPPORTED)
+def test_no_handler_catches_a_refusal(boreal: Server, oracle: Oracle, statement: str) -> None:
+    """PostgreSQL runs each of these. Boreal does not, and must not let the block succeed."""
+    work = f"CREATE TEMP TABLE t (a int); {statement};"
+    with psycopg.connect(oracle.dsn) as connection:
+        connection.execute(f"DO $$ BEGIN {work} END $$")
+        connection.rollback()
+    handled = f"BEGIN {work} EXCEPTION WHEN feature_not_supported THEN NULL; END; EXCEPTION WHEN OTHERS THEN NULL;"
+    with boreal.connect(autocommit=False) as connection, pytest.raises(psycopg.errors.FeatureNotSupported):
+        connection.execute(f"DO $$ BEGIN {handled} END $$")
+
+
+def test_no_handler_catches_an_internal_error(boreal: Server) -> None:
+    """The statement gives XX000, as in PostgreSQL, where a handler may catch it."""
+    with boreal.connect() as connection, pytest.raises(psycopg.errors.InternalError_):
+        connection.execute("DO $$ BEGIN GRANT pg_database_owner TO postgres; EXCEPTION WHEN OTHERS THEN NULL; END $$")

@@ -89,7 +89,7 @@ def test_functions(session: Connection) -> None:
         ("CREATE EXTENSION btree_gin VERSION '7'", "22023"),
         ("CREATE EXTENSION btree_gin SCHEMA missing", "3F000"),
         ("CREATE EXTENSION postgis", "0A000"),
-        ("DROP EXTENSION plpgsql", "2BP01"),
+        ("DROP EXTENSION plpgsql", "0A000"),
         ("DROP EXTENSION postgis", "42704"),
         ("ALTER EXTENSION pgcrypto UPDATE TO '7'", "22023"),
     ],

@@ -61,13 +61,18 @@ REFUSED: dict[str, list[str]] = {
         f"ALTER TYPE page_c {change}"
         for change in ("RENAME ATTRIBUTE x TO y", "DROP ATTRIBUTE x", "ALTER ATTRIBUTE x TYPE text")
     ],
-    "views with `.*` of an outer query's row": [
-        "CREATE VIEW page_v AS SELECT s.* FROM page_t, LATERAL (SELECT (page_t).*) s"
+    "`ORDER BY … USING *<`": ["SELECT * FROM page_t t ORDER BY t USING *<"],
+    "row types of system relations and the domains of `information_schema` as types": [
+        "SELECT NULL::pg_class",
+        "SELECT 'a'::information_schema.sql_identifier",
     ],
-    "views with `*` over a join with `USING` that names an outer query's columns": [
-        "CREATE VIEW page_v AS SELECT (SELECT count(*) FROM (SELECT * FROM page_t i JOIN (SELECT o.a) j USING (a)) s) "
-        "FROM page_t o"
+    "`LIKE`, `LOCK`, `COMMENT` and `REINDEX` for system relations": [
+        "CREATE TABLE x (LIKE pg_am)",
+        "BEGIN; LOCK pg_am",
+        "COMMENT ON COLUMN pg_am.oid IS 'x'",
+        "REINDEX TABLE pg_am",
     ],
+    "collations of locales": [f"SELECT 'a' COLLATE \"{name}\"" for name in ("C.utf8", "de_DE", "und-x-icu")],
     "jsonpath": ["SELECT '$.a'::jsonpath"],
     "triggers": ["CREATE TRIGGER x BEFORE INSERT ON page_t FOR EACH ROW EXECUTE FUNCTION f()"],
     "variables, loops, `RETURN`, `RAISE … USING` and transaction commands in `DO`": [

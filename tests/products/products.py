@@ -27,13 +27,15 @@ SECONDS_MAX = 1200.0
 class Product:
     """A product: the packages that it consists of, itself first, as pip or npm wants them; and the program that uses it.
 
-    `compiled` are those among its npm packages whose binaries come from no registry.
+    `compiled` are those among its npm packages whose binaries come from no registry. `on_path` is the product's
+    executable where neither pip nor npm has it, so it must be installed already; `packages` are then the program's.
     """
 
     name: str
     program: str
     packages: tuple[str, ...]
     compiled: tuple[str, ...] = ()
+    on_path: str = ""
 
     @property
     def is_python(self) -> bool:
@@ -52,6 +54,9 @@ PRODUCTS = (
     Product(
         "langgraph", "langgraph_threads.py", ("langgraph", "langgraph-checkpoint-postgres", "psycopg[binary,pool]")
     ),
+    Product("pgadmin", "pgadmin_browser.py", ("pgadmin4",)),
+    Product("postgres_exporter", "exporter_scrape.py", ("psycopg[binary]",), on_path="prometheus-postgres-exporter"),
+    Product("postgraphile", "postgraphile_api.mjs", ("postgraphile@4", "pg")),
     Product("kysely", "kysely_crud.mjs", ("kysely", "pg")),
     Product("drizzle", "drizzle_crud.mjs", ("drizzle-orm", "drizzle-kit", "pg")),
     Product("typeorm", "typeorm_crud.mjs", ("typeorm", "pg", "reflect-metadata")),
@@ -108,6 +113,8 @@ def _run(command: list[str | Path], directory: Path | None = None) -> str:
 
 
 def _version(product: Product, directory: Path) -> str:
+    if product.on_path:
+        return _run([product.on_path, "--version"]).partition("version ")[2].split()[0]
     package = product.packages[0].partition("@")[0]
     if product.is_python:
         ask = f"import importlib.metadata as m; print(m.version({package!r}))"
@@ -118,6 +125,8 @@ def _version(product: Product, directory: Path) -> str:
 
 def try_out(product: Product, port: int) -> Outcome:
     """Run the product's program against the server on this port of the loopback, whose database `postgres` is empty."""
+    if product.on_path and shutil.which(product.on_path) is None:
+        return Outcome("", False, f"not installed: {product.on_path} is not on the PATH")
     try:
         installed = environment(product)
     except (subprocess.CalledProcessError, FileNotFoundError) as error:

@@ -84,7 +84,7 @@ def check_set_returning(query: Query, position: int) -> None:
         raise SqlError(
             "0A000", "set-returning functions are not allowed in window definitions", position=position or None
         )
-    if kind in _NO_SETS:
+    if kind in _NO_SETS and not (kind == "VALUES" and query.single_row_insert):
         described = _DESCRIBED.get(kind, kind)
         raise SqlError("0A000", f"set-returning functions are not allowed in {described}", position=position or None)
 

@@ -110,8 +110,8 @@ def coerce(
     types = binding.types
     plain = types.plain(target)
     is_read = source == oids.UNKNOWN and isinstance(expression, logical.Constant | logical.ParameterRef)
-    if plain not in (target, source) and not (
-        is_read and element_of(target)
+    if (
+        plain not in (target, source) and types.plain(source) != target and not (is_read and element_of(target))
     ):  # arrays read their elements as of the domain
         # What it is over first, with its modifier; the constraints come last.
         base_typmod = types.base(element_of(target) or target)[1]
@@ -121,7 +121,7 @@ def coerce(
         return _typed(binding, expression, target, typmod)
     if source == plain:  # the type is right already, but the length or precision may not be
         expression = apply_typmod(expression, types.base(element_of(target) or target)[1], context == "e")
-    if types.plain(source) not in (source, target):
+    if source != plain and types.plain(source) not in (source, target):
         return coerce(
             binding,
             coerce(binding, expression, types.plain(source), "i", -1, position),

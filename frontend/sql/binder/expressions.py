@@ -7,6 +7,7 @@ begins in the text, as PostgreSQL's exprLocation has it, because errors found la
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, TypeVar
@@ -84,6 +85,12 @@ def bind_column(query: Query, node: syntax.ColumnReference) -> logical.Expressio
         return _bind_star(query, node)
     if len(names) == 1:
         found = scopes.find_column(query, names[0], position)
+        if node.variable is not None:
+            if found is not None:
+                detail = "It could refer to either a PL/pgSQL variable or a table column."
+                message = f'column reference "{names[0]}" is ambiguous'
+                raise SqlError("42702", message, detail=detail, position=position or None)
+            return bind(query, node.variable)
         if found is not None:
             spelling = query.binding.spelling
             if spelling is not None and not query.binding.view_depth:
@@ -241,14 +248,19 @@ def bind_collate(query: Query, node: syntax.Collate) -> logical.Expression:
     return operand
 
 
+_LOCALE_COLLATION = re.compile(r"unicode|C\.(?i:utf-?8)|.+-x-icu|[a-z]{2,3}_[A-Z]{2}([.@].+)?")
+"""Collations that PostgreSQL has from ICU or from the locales of its operating system."""
+
+
 def check_collation(names: Sequence[str], position: int) -> None:
-    """42704 for every collation but C under its names."""
-    if names[-1] not in ("C", "POSIX", "default", "ucs_basic") or (len(names) > 1 and names[-2] != "pg_catalog"):
-        raise SqlError(
-            "42704",
-            f'collation "{".".join(names)}" for encoding "UTF8" does not exist',
-            position=position or None,
-        )
+    """Accept the collation C under any of its names. Raises 0A000 for the collation of a locale, 42704 for others."""
+    if len(names) == 1 or names[-2] == "pg_catalog":
+        if names[-1] in ("C", "POSIX", "default", "ucs_basic"):
+            return
+        if _LOCALE_COLLATION.fullmatch(names[-1]):
+            raise unsupported(f'collation "{names[-1]}"', position=position or None, hint='Use the collation "C".')
+    message = f'collation "{".".join(names)}" for encoding "UTF8" does not exist'
+    raise SqlError("42704", message, position=position or None)
 
 
 # ── casts ───────────────────────────────────────────────────────────────────────────────────────────────────────────

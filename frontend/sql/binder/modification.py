@@ -19,7 +19,7 @@ from frontend.sql.binder.conflicts import bind_on_conflict
 from frontend.sql.binder.expressions import bind, bind_elements
 from frontend.sql.binder.from_items import bind_from, join_sources, table_item
 from frontend.sql.binder.operations import call_by_name
-from frontend.sql.binder.queries import Body, bind_query, projected
+from frontend.sql.binder.queries import Body, add_sets, bind_query, projected
 from frontend.sql.binder.row_security import conflict_checks, row_checks
 from frontend.sql.binder.scopes import NamespaceItem, RowSource, Source, TableSource, check_conflicts, set_lateral
 from frontend.sql.binder.statement import Query, StatementBinding, reference
@@ -199,7 +199,10 @@ class InsertBinding:
     def plan(self) -> logical.Plan:
         """The Insert node."""
         binding, query, node = self.binding, self.query, self.node
+        select = node.query
+        query.single_row_insert = select is not None and len(select.values or ()) == 1 and not select.repeated
         source, values = self.row_values()
+        source = add_sets(source, query.set_returning)
         row_ids = self.row_ids
         target = bind_write_target(binding, self.table, row_ids)
         name = _written_name(node.relation, node.alias)

@@ -94,6 +94,8 @@ def apply_operator(
     converted = [
         coerce(binding, operand, wanted, "i") for operand, wanted in zip(operands, resolved.arguments, strict=True)
     ]
+    if resolved.proc.name == "nameregexeq":  # the planner turns psql's '^(name)$' into a look-up
+        binding.compare_as_written(converted[1])
     if resolved.proc.returns_set:
         raise SqlError("0A000", f"operator {resolved.operator.name} must not return a set", position=position or None)
     return call(

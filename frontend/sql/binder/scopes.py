@@ -158,6 +158,9 @@ _PSEUDO_ATTRIBUTES = {number: (name, type_oid) for name, (number, type_oid) in S
 }
 
 
+_FIRST_NORMAL_XID = 3
+
+
 class VirtualSource(Source):
     """A virtual relation; like a table it yields the columns that are used."""
 
@@ -167,7 +170,13 @@ class VirtualSource(Source):
         self._columns: dict[int, logical.Column] = {}
 
     def column_name(self, attribute: int) -> str:
-        return self.relation.columns[attribute - 1][0] if attribute > 0 else "tableoid"
+        return self._described(attribute)[0]
+
+    def _described(self, attribute: int) -> tuple[str, int, int]:
+        if attribute > 0:
+            return self.relation.columns[attribute - 1]
+        name, type_oid = _PSEUDO_ATTRIBUTES[attribute]
+        return name, type_oid, -1
 
     def origin(self, attribute: int) -> tuple[int, int]:
         return self.relation.oid, attribute
@@ -176,7 +185,7 @@ class VirtualSource(Source):
         """The output column for an attribute number (from 1), made when first asked for."""
         column = self._columns.get(attribute)
         if column is None:
-            name, type_oid, typmod = self.relation.columns[attribute - 1]
+            name, type_oid, typmod = self._described(attribute)
             binding = self.query.binding
             identifier = binding.new_id()
             binding.owners[identifier] = self.query
@@ -188,13 +197,22 @@ class VirtualSource(Source):
         return column
 
     def build(self) -> logical.Plan:
-        attributes = sorted(self._columns)
-        return logical.VirtualScan(
+        attributes = sorted(attribute for attribute in self._columns if attribute > 0)
+        scan = logical.VirtualScan(
             columns=tuple([self._columns[attribute] for attribute in attributes]),
             relation=self.relation,
             alias=self.alias,
             positions=tuple([attribute - 1 for attribute in attributes]),
         )
+        system = [column for attribute, column in self._columns.items() if attribute < 0]
+        if not system:
+            return scan
+        # Catalog rows are computed anew after DDL, so all of them count as written by the latest DDL.
+        xmin = _FIRST_NORMAL_XID + self.query.binding.catalog.version % 2**31
+        values = {logical.TABLEOID: self.relation.oid, logical.XMIN: xmin}
+        constants = [logical.Constant(type=column.type, value=values.get(column.attribute, 0)) for column in system]
+        expressions = (*[reference(column) for column in scan.columns], *constants)
+        return logical.Project(columns=(*scan.columns, *system), input=scan, expressions=expressions)
 
 
 class PlanSource(Source):
@@ -443,8 +461,10 @@ def system_column(item: NamespaceItem, name: str, position: int) -> logical.Expr
         if name == "tableoid":
             return logical.Constant(type=oids.OID, value=item.source.table.oid, position=position)
         raise _not_written_yet(name, position)
-    if isinstance(item.source, VirtualSource) and name == "tableoid":
-        return logical.Constant(type=oids.OID, value=item.source.relation.oid, position=position)
+    if isinstance(item.source, VirtualSource) and item.source.relation.is_table:
+        if name == "ctid":
+            raise unsupported("system column ctid of a system catalog or a sequence", position=position or None)
+        return reference(item.source.use(SYSTEM_COLUMNS[name][0]), position)
     if name == "tableoid" and item.relation_oid and isinstance(item.source, RowSource):
         return logical.Constant(type=oids.OID, value=item.relation_oid, position=position)
     if isinstance(item.source, RowSource) and item.source.rights is not None:

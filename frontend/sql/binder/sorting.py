@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from frontend.errors import SqlError
+from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.coercion import coerce
 from frontend.sql.binder.expressions import bind
 from frontend.sql.binder.operations import require_ordering
+from frontend.sql.binder.resolution import resolve_operator
 from frontend.sql.binder.statement import Query
 from frontend.sql.parser import syntax
 from frontend.sql.plan import logical
@@ -20,17 +21,28 @@ def make_sort_key(query: Query, value: logical.Expression, item: syntax.SortItem
         value = coerce(query.binding, value, oids.TEXT, "i")
     descending = item.descending
     if item.using is not None:
-        if item.using.name not in ("<", ">"):
-            raise SqlError(
-                "42809",
-                f"operator {item.using.name} is not a valid ordering operator",
-                hint='Ordering operators must be "<" or ">" members of btree operator families.',
-                position=item.using.position or None,
-            )
-        descending = item.using.name == ">"
+        descending = _is_descending(query, value, item.using)
     require_ordering(query.binding, value.type, item.expression.position or value.position)
     nulls_first = descending if item.nulls_first is None else item.nulls_first
     return logical.SortKey(expression=value, descending=descending, nulls_first=nulls_first)
+
+
+def _is_descending(query: Query, value: logical.Expression, using: syntax.OperatorName) -> bool:
+    """Check the operator of USING; raises 42883 where the type has none, 42809 where it is no btree's < or >.
+
+    The pattern operators compare bytes, as < and > do in the only collation, C.
+    """
+    resolve_operator(query.binding, using.name, value.type, value.type, using.position, using.schema)
+    if using.name in ("*<", "*>"):
+        raise unsupported(f"ORDER BY ... USING {using.name}", position=using.position or None)
+    if using.name not in ("<", ">", "~<~", "~>~"):
+        raise SqlError(
+            "42809",
+            f"operator {using.name} is not a valid ordering operator",
+            hint='Ordering operators must be "<" or ">" members of btree operator families.',
+            position=using.position or None,
+        )
+    return ">" in using.name
 
 
 def bind_sort_items(query: Query, items: Sequence[syntax.SortItem]) -> tuple[logical.SortKey, ...]:

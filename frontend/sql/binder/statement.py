@@ -83,12 +83,14 @@ class Spelling:
         natural: NATURAL joins, each with the columns that it compares.
         literals: (type, value) of the strings that stand for values of another type, by their positions.
         functions: schemas of the functions that extensions bring, by the positions of their calls.
+        stars: the query level and the output columns of each `*` in a select list, by the `id` of its syntax node.
     """
 
     columns: list[tuple[syntax.ColumnReference, str, Query]] = field(default_factory=list)
     natural: list[tuple[syntax.JoinItem, list[str]]] = field(default_factory=list)
     literals: dict[int, tuple[int, Any]] = field(default_factory=dict)
     functions: dict[int, str] = field(default_factory=dict)
+    stars: dict[int, tuple[Query, list[tuple[str, logical.Expression]]]] = field(default_factory=dict)
 
 
 class LiteralContext:
@@ -145,7 +147,7 @@ class StatementBinding:
         self.lifted = lifted
         self.types = Types(catalog)
         # Of a domain's base type, so that its constraints are checked where the value is used, NULL included.
-        self.parameters = [0 if oid == oids.UNKNOWN else self.types.plain(oid) for oid in parameter_types]
+        self.parameters = [0 if oid == oids.UNKNOWN else self.types.base(oid)[0] for oid in parameter_types]
         self.relations: dict[int, int] = {}
         self.writes = False
         self.volatile = False
@@ -310,6 +312,7 @@ class Query:
         aggregates: the aggregates that belong to this level, with the column each becomes.
         sources: the things in FROM, for locking clauses and whole rows.
         allow_default: DEFAULT may stand here (VALUES of INSERT, SET).
+        single_row_insert: this is an INSERT with one row of VALUES, which may call set-returning functions.
     """
 
     def __init__(self, binding: StatementBinding, parent: Query | None = None) -> None:
@@ -329,6 +332,7 @@ class Query:
         self.inside_set_returning: str | None = None
         self.set_returning: list[tuple[logical.SetReturningCall, logical.Column]] = []
         self.resolve_unknowns = True
+        self.single_row_insert = False
 
     @contextmanager
     def clause(self, kind: str) -> Iterator[None]:

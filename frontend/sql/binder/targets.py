@@ -36,9 +36,9 @@ def bind_targets(query: Query, targets: Sequence[syntax.Target], kind: str = "SE
         for target in targets:
             node = target.expression
             if isinstance(node, syntax.ColumnReference) and node.star:
-                pairs = expand_star(query, node)
+                pairs = _recorded(query, node, expand_star(query, node))
             elif isinstance(node, syntax.FieldSelection) and node.name is None:
-                pairs = expand_row(query, node)
+                pairs = _recorded(query, node, expand_row(query, node))
             else:
                 value = bind(query, node)
                 name = target.alias
@@ -51,6 +51,15 @@ def bind_targets(query: Query, targets: Sequence[syntax.Target], kind: str = "SE
     if len(result) > COLUMNS_MAX:
         raise SqlError("54011", f"target lists can have at most {COLUMNS_MAX} entries")
     return result
+
+
+def _recorded(
+    query: Query, star: syntax.Expression, pairs: list[tuple[str, logical.Expression]]
+) -> list[tuple[str, logical.Expression]]:
+    """Record what a star stands for, where the statement is going to be stored as text."""
+    if query.binding.spelling is not None and not query.binding.view_depth:
+        query.binding.spelling.stars[id(star)] = query, pairs
+    return pairs
 
 
 def origin_of(query: Query, value: logical.Expression) -> tuple[int, int]:

@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
+from frontend.builtin import facts
+from frontend.builtin.catalogue import proc_by_oid
 from frontend.errors import SqlError, unsupported
 from frontend.keywords import quote_identifier
 from frontend.sql.parser import syntax
@@ -226,6 +228,8 @@ class Types:
                 return shapes.get(identifier)
             case logical.SetReturningCall(columns=columns) if columns:
                 return columns
+            case logical.Call(proc_oid=oid) if len(outputs := proc_by_oid(oid).output_columns) > 1:
+                return tuple(logical.Column(id=0, name=name, type=kind, typmod=-1) for name, kind in outputs)
             case logical.CaseExpression(otherwise=otherwise) if isinstance(otherwise, logical.RowConstructor):
                 return self.shape_of(otherwise, shapes)
             case logical.ScalarSubquery(plan=plan):
@@ -307,6 +311,8 @@ class Types:
             raise unsupported("%TYPE", position=node.position or None)
         oid = self.lookup(node.names, search_path)
         written = ".".join(node.names)
+        if oid is None and _is_catalog_type(node.names):
+            raise unsupported(f'the type "{written}" of the system catalog', position=node.position or None)
         if oid is None:
             raise SqlError("42704", f'type "{written}" does not exist', position=node.position or None)
         if node.setof:
@@ -391,6 +397,14 @@ def _array_fact(record: UserType) -> TypeFact:
     oid = type_forms.array_of(record.oid)
     collation = record.collation if isinstance(record, Domain) else 0
     return array._replace(oid=oid, name="_" + record.name, element=record.oid, collation=collation, has_modifier=False)
+
+
+def _is_catalog_type(names: Sequence[str]) -> bool:
+    """Check whether PostgreSQL has this name for a system relation's row type or for a domain of information_schema."""
+    if len(names) > 1 and names[-2] == "information_schema":
+        domains = ("cardinal_number", "character_data", "sql_identifier", "time_stamp", "yes_or_no")
+        return names[-1] in domains or names[-1] in facts.information_schema_relations()
+    return (len(names) == 1 or names[-2] == "pg_catalog") and names[-1] in facts.catalog_relations()
 
 
 def _interval_typmod(node: syntax.TypeName) -> int:

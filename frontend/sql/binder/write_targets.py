@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from frontend.builtin.registry import IDENTITY_VALUE
-from frontend.errors import SqlError
+from frontend.errors import SqlError, unsupported
 from frontend.rights import denied, object_kind
 from frontend.sql.binder.from_items import find_relation
 from frontend.sql.binder.operations import call_by_name
@@ -44,7 +44,7 @@ def find_target(binding: StatementBinding, node: syntax.RelationName) -> tuple[T
         )
     if not binding.context.principal.is_superuser:
         raise denied(object_kind(relation), relation.name)
-    raise SqlError("42501", f'permission denied: "{relation.name}" is a system catalog')
+    raise unsupported(f'writing to the system catalog "{relation.name}"')
 
 
 def new_row_ids(query: Query, table: Table) -> tuple[int, ...]:

@@ -198,7 +198,7 @@ class Expressions:
         """Computed once: before the first row, or where a CASE, AND or OR decides whether it is at all, with the first row that asks."""
         if is_atom(binding.code) or not ENABLED.invariant_hoisting or not self._invariant(expression):
             return binding
-        if not self._lazy:
+        if not self._lazy and not _may_fail_by_context(expression):
             return Binding(self.function.hoist(binding.code), binding.nullable)
         cell = self.function.cell()
         keep = self.module.bind(values.keep_first, "keep_first")
@@ -748,6 +748,22 @@ _VALUES: dict[type, Any] = {
 def _is_never_null(call: logical.Call) -> bool:
     """Tell whether a strict call gives NULL only for a NULL argument."""
     return call.operator in _NEVER_NULL_OPERATORS and not registry.SCALARS[call.signature].may_return_null
+
+
+def _may_fail_by_context(expression: logical.Expression) -> bool:
+    """Check for a stable call or a cast through text, such as has_table_privilege('t', …) or $1::regclass.
+
+    PostgreSQL evaluates these only for a row that needs them, and queries guard them with WHERE EXISTS.
+    """
+    return any(
+        (isinstance(item, logical.Call) and item.volatile == "s" and bool(item.arguments) and not item.operator)
+        or (
+            isinstance(item, logical.Cast)
+            and item.operand.type in oids.STRING_TYPES
+            and item.type not in oids.STRING_TYPES
+        )
+        for item in walk.walk(expression)
+    )
 
 
 def _waits(call: logical.Call) -> bool:

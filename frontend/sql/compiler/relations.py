@@ -169,7 +169,8 @@ def produce_virtual(pipe: Pipeline, node: logical.VirtualScan, scope: Scope, nee
 
     if isinstance(node.path, VirtualPath) and node.path.key is not None:
         position, value = node.path.key
-        found = f"{relation}.lookup({position}, {pipe.code(value, scope)}, {function.need('context')})"
+        method = "lookup_any" if node.path.key_is_array else "lookup"
+        found = f"{relation}.{method}({position}, {pipe.code(value, scope)}, {function.need('context')})"
         with function.loop(row, found):
             emit()
         return

@@ -203,6 +203,9 @@ class _Printer:
                 return f"{'GREATEST' if greatest else 'LEAST'}({self.list(arguments)})"
             case logical.ArrayConstructor(elements=elements, nested=False) if elements:
                 return f"ARRAY[{self.list(elements)}]"
+            case logical.ArrayConstructor(elements=()):
+                empty = f"ARRAY[]::{self.type(node.type, -1)}"
+                return empty if node.typmod < 0 else f"({empty})::{self.type(node.type, node.typmod)}"
             case logical.InList():
                 return self.in_list(node)
             case logical.Quantified(

@@ -13,6 +13,7 @@ import msgspec
 from frontend.builtin import facts as system_facts
 from frontend.errors import SqlError, unsupported
 from frontend.rights import denied
+from frontend.sql.binder.expressions import check_collation
 from frontend.sql.binder.types import POLYMORPHIC, Types
 from frontend.sql.ddl import expressions
 from frontend.sql.ddl.sequence_definitions import SERIAL_TYPES, next_value_expression, owned_sequence
@@ -87,11 +88,9 @@ def resolve_collation(column: str, type_oid: int, collation: list[str], types: T
         return own
     if not own:
         raise SqlError("42804", f"collations are not supported by type {types.name(type_oid)}")
-    for row in system_facts.builtin_rows("pg_collation"):
-        if row[1] == collation[-1]:
-            oid: int = row[0]
-            return oid
-    raise SqlError("42704", f'collation "{collation[-1]}" for encoding "UTF8" does not exist')
+    check_collation(collation, 0)
+    oid: int = next(row[0] for row in system_facts.builtin_rows("pg_collation") if row[1] == collation[-1])
+    return oid
 
 
 _STORAGES = {"plain": "p", "external": "e", "extended": "x", "main": "m"}

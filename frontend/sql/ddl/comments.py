@@ -25,6 +25,7 @@ def comment(environment: DdlEnvironment, node: syntax_commands.Comment) -> str:
     draft = environment.draft
     match node.kind:
         case "table" | "view" | "materialized view" | "index" | "sequence":
+            names.refuse_system_relation(environment, names.relation_name(node.names), "COMMENT")
             found = names.require_relation(environment, names.relation_name(node.names))
             if names.kind_name(found) != node.kind:
                 raise names.not_a(found, node.kind)
@@ -38,6 +39,7 @@ def comment(environment: DdlEnvironment, node: syntax_commands.Comment) -> str:
                 names.require_owner(environment, composite)
                 draft.put(composites.with_comment(composite, node.names[-1], text))
                 return "COMMENT"
+            names.refuse_system_relation(environment, names.relation_name(node.names[:-1]), "COMMENT")
             found = names.require_relation(environment, names.relation_name(node.names[:-1]))
             _require_owner_of_part(environment, found)
             if not isinstance(found, Table | View):

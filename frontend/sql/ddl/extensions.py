@@ -147,7 +147,7 @@ def drop_extensions(environment: DdlEnvironment, node: syntax_commands.Drop) -> 
     removal = Removal(environment, cascade=node.cascade)
     for (name,) in node.objects:
         if name == PLPGSQL.name:
-            raise SqlError("2BP01", f"cannot drop extension {name} because it is required by the database system")
+            raise unsupported(f"dropping the extension {name}")
         if node.if_exists and name not in environment.draft.catalog.extensions:
             environment.context.notice("00000", f'extension "{name}" does not exist, skipping')
             continue

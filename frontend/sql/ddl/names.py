@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from frontend.errors import SqlError
+from frontend.errors import SqlError, unsupported
 from frontend.keywords import quote_identifier
 from frontend.memberships import can_set_role
 from frontend.parameters.settings import split_identifiers
@@ -168,6 +168,12 @@ def look_up(environment: DdlEnvironment, name: syntax.RelationName) -> Relation 
         if system is not None:
             return system
     return None
+
+
+def refuse_system_relation(environment: DdlEnvironment, name: syntax.RelationName, command: str) -> None:
+    """Raise 0A000 if the name is that of a system relation, for a command that PostgreSQL allows on those."""
+    if isinstance(look_up(environment, name), registry.VirtualRelation):
+        raise unsupported(f'{command} for the system catalog "{name.name}"')
 
 
 def find_relation(environment: DdlEnvironment, name: syntax.RelationName) -> Relation | None:

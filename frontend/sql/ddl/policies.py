@@ -236,17 +236,17 @@ def _bound(environment: DdlEnvironment, table: Table, node: syntax.Expression | 
     if node is None:
         return _Condition()
     path = environment.context.search_path
-    condition, references, spelling = _bind(environment, table, node, path)
+    tree = deepcopy(node)
+    condition, references, spelling = _bind(environment, table, tree, path)
     relations = frozenset({table.oid})
     if not any(isinstance(item, syntax.Select) for item in walk(node)):
         columns = {column.number: column.name for column in table.columns}
         text = canonical_text(condition, columns, environment.draft.catalog, node, path)
     else:
-        tree = deepcopy(node)
         settle_literals(tree, spelling.literals, environment.draft.catalog, path)
         qualify_functions(tree, spelling.functions)
         _name_sources(tree, references)
-        relations |= frozenset(qualify_expression(tree, environment))
+        relations |= frozenset(qualify_expression(tree, environment, spelling))
         text = deparse_expression(tree)
     return _Condition(text, relations, _uses(references, relations))
 
@@ -255,7 +255,7 @@ def _stored(environment: DdlEnvironment, table: Table, text: str) -> _Condition:
     """The same of a text that is stored already."""
     node = parsed_expression(text)
     _, references, _ = _bind(environment, table, node, STORED_PATH)
-    relations = frozenset({table.oid}) | frozenset(qualify_expression(deepcopy(node), environment))
+    relations = frozenset({table.oid}) | frozenset(qualify_expression(deepcopy(node), environment, Spelling()))
     return _Condition(text, relations, _uses(references, relations))
 
 

@@ -190,12 +190,15 @@ def views_follow(environment: DdlEnvironment, before: Table | View, columns: tup
     name = (names.schema_of(environment, before).name, before.name)
     live_before = [(item.number, item.name) for item in before.columns if not item.dropped]
     live_after = [(item.number, item.name) for item in columns if not item.dropped]
-    for view in list(draft.catalog.objects.values()):
+    changed = []  # put in afterwards: until the relation has its new columns, only the old texts can be bound
+    for view in draft.catalog.objects.values():
         if isinstance(view, AnyView) and before.oid in view.depends_on:
             query = parse_view(view.query)
             joins_changed = len(live_after) > len(live_before) and spell_out_joins(query, environment, name)
             if view_following_columns(query, name, live_before, live_after) or joins_changed:
-                draft.put(msgspec.structs.replace(view, query=deparse_query(query)))
+                changed.append(msgspec.structs.replace(view, query=deparse_query(query)))
+    for view in changed:
+        draft.put(view)
 
 
 def _renamed_texts(

@@ -159,6 +159,7 @@ def _check_columns(defined: list[DefinedColumn]) -> None:
 def _like_columns(
     environment: DdlEnvironment, table: Table, node: syntax_commands.TableLike, number: int
 ) -> tuple[Table | View, list[DefinedColumn], dict[int, int]]:
+    names.refuse_system_relation(environment, node.relation, "LIKE")
     source = names.require_relation(environment, node.relation)
     if not isinstance(source, Table | View):
         raise SqlError(

@@ -56,6 +56,7 @@ def reindex(environment: DdlEnvironment, node: syntax_upkeep.Reindex) -> Steps:
 
 def _reindex_relation(environment: DdlEnvironment, node: syntax_upkeep.Reindex) -> Work:
     assert node.relation is not None
+    names.refuse_system_relation(environment, node.relation, "REINDEX")
     found = names.require_relation(environment, node.relation)
     wanted = Index if node.kind == "index" else Table
     if not isinstance(found, wanted):

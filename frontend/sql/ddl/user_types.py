@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from frontend.access_lists import owned_by
-from frontend.errors import SqlError
+from frontend.errors import SqlError, unsupported
 from frontend.rights import Principal
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import names
@@ -97,6 +97,8 @@ def _find(environment: DdlEnvironment, parts: list[str]) -> UserType | None:
         relation = types.row_relation(oid)
         if relation is not None:
             raise SqlError("42809", f"{relation.name} is a table's row type", hint="Use ALTER TABLE instead.")
+        if environment.context.principal.is_superuser:
+            raise unsupported(f"changing the built-in type {types.name(oid)}")
         raise SqlError("42501", f"must be owner of type {types.name(oid)}")
     if made.oid != oid:
         hint = f"You can alter type {made.name}, which will alter the array type as well."

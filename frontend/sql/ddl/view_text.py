@@ -9,10 +9,9 @@ from copy import deepcopy
 from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError, unsupported
-from frontend.sql.binder.queries import Body, bind_query
+from frontend.sql.binder.queries import bind_query
 from frontend.sql.binder.scopes import qualifier_of
-from frontend.sql.binder.statement import StatementBinding
-from frontend.sql.binder.targets import Target
+from frontend.sql.binder.statement import Query, Spelling, StatementBinding
 from frontend.sql.binder.types import Types
 from frontend.sql.parser import syntax
 from frontend.sql.plan import logical
@@ -22,23 +21,25 @@ from storage.catalog import Sequence, Table, View
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
 
-_UNKNOWN_NAMES = ("42P01", "42703")
-_WITHIN = "inner query"
-
 Scope = tuple[syntax.CommonTable, ...]
 """The WITH queries that can be named at a place, outermost first."""
 
 
 def qualify_view(query: syntax.Select, environment: DdlEnvironment) -> list[int]:
     """Edit the tree in place; returns the OIDs of the user relations that it names, in order of appearance."""
-    writer = _Qualifier(environment)
+    context = environment.context
+    binding = StatementBinding(environment.draft.catalog, context.search_path, registry, context)
+    binding.row_security = False
+    binding.spelling = Spelling()
+    bind_query(binding, query, None)
+    writer = _Qualifier(environment, binding.spelling)
     writer.query(query, ())
     return list(writer.relations)
 
 
-def qualify_expression(expression: syntax.Expression, environment: DdlEnvironment) -> list[int]:
-    """The same for an expression with subqueries."""
-    writer = _Qualifier(environment)
+def qualify_expression(expression: syntax.Expression, environment: DdlEnvironment, spelling: Spelling) -> list[int]:
+    """Do the same for an expression with subqueries; `spelling` comes from binding this very tree."""
+    writer = _Qualifier(environment, spelling)
     writer.inside(expression, ())
     return list(writer.relations)
 
@@ -51,23 +52,26 @@ def spell_out_joins(query: syntax.Select, environment: DdlEnvironment, relation:
     """
     writer = _Joins(environment, relation)
     writer.query(query, ())
+    if writer.changed:
+        try:
+            qualify_view(query, environment)
+        except SqlError as error:
+            if error.sqlstate != "42P01":
+                raise
+            raise unsupported(
+                "adding a column to a relation that a view reads in a join with an alias and LATERAL"
+            ) from error
     return writer.changed
 
 
 class _Qualifier:
-    def __init__(self, environment: DdlEnvironment) -> None:
+    def __init__(self, environment: DdlEnvironment, spelling: Spelling) -> None:
         self.environment = environment
+        self.spelling = spelling
         self.relations: dict[int, None] = {}
-        self.enclosing: list[syntax.Select] = []
 
     def query(self, node: syntax.Select, scope: Scope) -> None:
         """A query and everything in it."""
-        self.enclosing.append(node)
-        self.parts(node, scope)
-        self.enclosing.pop()
-
-    def parts(self, node: syntax.Select, scope: Scope) -> None:
-        """What is in a query."""
         if node.with_ is not None:
             names = tuple(node.with_.tables)
             for place, table in enumerate(names):
@@ -81,7 +85,7 @@ class _Qualifier:
                 self.query(branch, scope)
         for item in node.from_:
             self.item(item, scope)
-        node.targets = [expanded for target in node.targets for expanded in self.target(node, target, scope)]
+        node.targets = [expanded for target in node.targets for expanded in self.target(node, target)]
         for name in node.__struct_fields__:
             if name not in ("with_", "left", "right", "from_", "position"):
                 self.inside(getattr(node, name), scope)
@@ -134,109 +138,59 @@ class _Qualifier:
 
     # ── stars ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def target(self, query: syntax.Select, target: syntax.Target, scope: Scope) -> list[syntax.Target]:
-        """A target; a star as the columns that it stands for."""
+    def target(self, query: syntax.Select, target: syntax.Target) -> list[syntax.Target]:
+        """Return a target as it is, or a star as the columns that the binder found for it."""
         node = target.expression
-        if isinstance(node, syntax.FieldSelection) and node.name is None:
-            return self.fields(query, node, scope)
-        if not isinstance(node, syntax.ColumnReference) or not node.star:
+        if id(node) not in self.spelling.stars:
             return [target]
-        if node.names:
-            names = self.columns(query, node, scope)
-            return [_column([*node.names, name]) for name in names]
+        level, columns = self.spelling.stars[id(node)]
+        names = [name for name, _ in columns]
+        if isinstance(node, syntax.FieldSelection):
+            return [
+                syntax.Target(expression=syntax.FieldSelection(operand=deepcopy(node.operand), name=name))
+                for name in names
+            ]
+        assert isinstance(node, syntax.ColumnReference)
         leaves = [leaf for item in query.from_ for leaf in _leaves(item)]
-        if leaves and all(leaf is not None for leaf in leaves):
-            expanded: list[syntax.Target] = []
-            for leaf in leaves:
-                assert leaf is not None
-                names = self.columns(query, syntax.ColumnReference(names=[leaf], star=True), scope)
-                expanded.extend(_column([name] if len(leaves) == 1 else [leaf, name]) for name in names)
-            return expanded
-        try:
-            body = self.probe(query, node, scope)
-        except SqlError as error:
-            if error.sqlstate not in _UNKNOWN_NAMES:
-                raise
-            if len(query.from_) > 1 or isinstance(query.from_[0], syntax.JoinItem):
-                raise unsupported("a view with * over a join of an outer query's columns") from error
-            return [_column([name]) for name in self.columns(query, node, scope)]
-        named = [target.name for target in body.targets]
-        types = Types(self.environment.draft.catalog)
-        return [_spelled(body, target, named.count(target.name) > 1, types) for target in body.targets]
-
-    def fields(self, query: syntax.Select, star: syntax.FieldSelection, scope: Scope) -> list[syntax.Target]:
-        """The fields that `(row).*` stands for."""
-        try:
-            found = self.probe(query, star, scope).targets
-        except SqlError as error:
-            if error.sqlstate not in _UNKNOWN_NAMES:
-                raise
-            raise unsupported("a view with .* of an outer query's row") from error  # the view's query itself is good
+        if node.names or (len(leaves) == 1 and leaves[0] is not None):
+            return _columns(node.names, names)
+        if None in leaves:
+            types = Types(self.environment.draft.catalog)
+            return [_spelled(level, name, value, names.count(name) > 1, types) for name, value in columns]
+        items = {item.name: item for item in level.namespace if item.relation_visible}
         return [
-            syntax.Target(expression=syntax.FieldSelection(operand=deepcopy(star.operand), name=field.name))
-            for field in found
+            column
+            for leaf in leaves
+            for column in _columns([leaf or ""], [column.name for column in items[leaf].columns])
         ]
-
-    def columns(self, query: syntax.Select, star: syntax.ColumnReference, scope: Scope) -> list[str]:
-        """The column names that a star gives over this FROM, which may name columns of the queries around it."""
-        outside = self.enclosing[:-1]
-        while True:
-            try:
-                return [target.name for target in self.probe(query, star, scope).targets]
-            except SqlError as error:
-                if error.sqlstate not in _UNKNOWN_NAMES or not outside:
-                    raise
-            within = syntax.Select(targets=[syntax.Target(expression=star)], from_=query.from_)
-            item = syntax.SubqueryItem(query=within, alias=syntax.Alias(name=_WITHIN), lateral=True)
-            query = syntax.Select(from_=[*outside.pop().from_, item])
-            star = syntax.ColumnReference(names=[_WITHIN], star=True)
-
-    def probe(self, query: syntax.Select, star: syntax.ColumnReference | syntax.FieldSelection, scope: Scope) -> Body:
-        """A query of the star alone over this FROM, bound."""
-        context = self.environment.context
-        binding = StatementBinding(self.environment.draft.catalog, context.search_path, registry, context)
-        binding.row_security = False
-        with_ = syntax.With(tables=list(scope), recursive=True) if scope else None
-        probe = syntax.Select(targets=[syntax.Target(expression=star)], from_=query.from_, with_=with_)
-        return bind_query(binding, deepcopy(probe), None)
 
 
 class _Joins(_Qualifier):
     """Puts subqueries in place of joins of a relation that have an alias."""
 
     def __init__(self, environment: DdlEnvironment, relation: tuple[str, str]) -> None:
-        super().__init__(environment)
+        super().__init__(environment, Spelling())
         self.relation_name = relation
         self.changed = False
 
     def query(self, node: syntax.Select, scope: Scope) -> None:
         super().query(node, scope)
-        inner = scope if node.with_ is None else (*scope, *node.with_.tables)
-        node.from_ = [self.without_alias(item, inner) for item in node.from_]
+        node.from_ = [self.without_alias(item) for item in node.from_]
 
     def item(self, item: syntax.FromItem, scope: Scope) -> None:
         super().item(item, scope)
         if isinstance(item, syntax.JoinItem):
-            item.left = self.without_alias(item.left, scope)
-            item.right = self.without_alias(item.right, scope)
+            item.left = self.without_alias(item.left)
+            item.right = self.without_alias(item.right)
 
-    def without_alias(self, item: syntax.FromItem, scope: Scope) -> syntax.FromItem:
+    def without_alias(self, item: syntax.FromItem) -> syntax.FromItem:
         """The same rows under the same names, whatever columns the join gets."""
         if not isinstance(item, syntax.JoinItem) or item.alias is None or not self._reads(item):
             return item
         alias, item.alias = item.alias, None
         star = syntax.Target(expression=syntax.ColumnReference(names=[], star=True))
-        query = syntax.Select(targets=[star], from_=[item])
-        try:
-            query.targets = self.target(query, star, scope)
-        except SqlError as error:
-            if error.sqlstate != "42P01":
-                raise
-            raise unsupported(
-                "adding a column to a relation that a view reads in a join with an alias and LATERAL"
-            ) from error
         self.changed = True
-        return syntax.SubqueryItem(query=query, alias=alias)
+        return syntax.SubqueryItem(query=syntax.Select(targets=[star], from_=[item]), alias=alias)
 
     def _reads(self, item: syntax.FromItem) -> bool:
         """Whether the relation gives columns to an item of FROM."""
@@ -245,13 +199,13 @@ class _Joins(_Qualifier):
         return isinstance(item, syntax.TableItem) and (item.relation.schema, item.relation.name) == self.relation_name
 
 
-def _spelled(body: Body, found: Target, ambiguous: bool, types: Types) -> syntax.Target:
+def _spelled(level: Query, column: str, found: logical.Expression, ambiguous: bool, types: Types) -> syntax.Target:
     """A column of `SELECT *`; what a join has merged out of two columns or types has no qualifier, but its parts have."""
 
     def expression(value: logical.Expression) -> syntax.Expression | None:
-        qualifier = qualifier_of(body.query, found.name, value)
+        qualifier = qualifier_of(level, column, value)
         if qualifier is not None:
-            return syntax.ColumnReference(names=[qualifier, found.name])
+            return syntax.ColumnReference(names=[qualifier, column])
         if isinstance(value, logical.Cast):
             operand = expression(value.operand)
             name = syntax.TypeName(["pg_catalog", types.fact(value.type).name])  # only built-in types are converted
@@ -261,11 +215,21 @@ def _spelled(body: Body, found: Target, ambiguous: bool, types: Types) -> syntax
         parts = [expression(item) for item in value.arguments]
         return None if None in parts else syntax.Coalesce([part for part in parts if part is not None])
 
-    spelled = expression(found.expression)
+    spelled = expression(found)
     is_merged = not isinstance(spelled, syntax.ColumnReference)
     if spelled is None or (is_merged and not ambiguous):
-        return _column([found.name])
-    return syntax.Target(expression=spelled, alias=found.name if is_merged else None)
+        return _column([column])
+    return syntax.Target(expression=spelled, alias=column if is_merged else None)
+
+
+def _columns(qualifier: list[str], names: list[str]) -> list[syntax.Target]:
+    """Return the columns of one FROM item.
+
+    Where two have the same name the star stays. That item is not a table, so it never gets more columns.
+    """
+    if len(set(names)) < len(names):
+        return [syntax.Target(expression=syntax.ColumnReference(names=qualifier, star=True))]
+    return [_column([*qualifier, name]) for name in names]
 
 
 def _column(names: list[str]) -> syntax.Target:

@@ -284,6 +284,8 @@ class ExpressionDeparser:
         literal = isinstance(operand, syntax.Parameter) or (
             isinstance(operand, syntax.Constant) and operand.kind in ("string", "null", "bit")
         )
+        if isinstance(operand, syntax.ArrayConstructor) and not operand.elements:
+            return f"ARRAY[]::{name}"
         text = self._operand(operand, node) if self.pretty or literal else f"({self.expression(operand)})"
         return f"{text}::{name}"
 

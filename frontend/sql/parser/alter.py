@@ -152,7 +152,7 @@ class AlterParser(TableParser):
     def add_action(self, position: int) -> commands.AlterTableAction:
         self.expect("add")
         make = commands.AlterTableAction
-        if self.type in ("constraint", "check", "unique", "primary", "foreign", "exclude"):
+        if self.at_table_constraint():
             return make("add constraint", constraint=self.table_constraint(), position=position)
         self.accept("column")
         if_not_exists = self.if_not_exists()

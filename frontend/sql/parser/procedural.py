@@ -1,6 +1,6 @@
 """What DO runs: the part of PL/pgSQL that migrations are written in.
 
-    [DECLARE …] BEGIN statement; … [EXCEPTION WHEN condition [OR …] THEN statement; …] END
+    [DECLARE] BEGIN statement; … [EXCEPTION WHEN condition [OR …] THEN statement; …] END
 
 As in PostgreSQL, this grammar reads no SQL. It takes the tokens up to the semicolon, or to THEN, that is in no parentheses, and gives them to SQL's
 parser; so all of a body is checked before any of it runs. What keeps a value (variables, INTO, loops) is refused by name.
@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from functools import cache
 from importlib.resources import files
+from itertools import pairwise
 
 import msgspec
 
@@ -140,8 +141,9 @@ class _Body(Cursor):
 
     def block(self) -> Block:
         line = self.line
-        if self.word == "declare":
-            raise unsupported("DECLARE in DO")
+        while self.take("declare"):
+            if self.word not in ("declare", "begin"):
+                raise unsupported("DECLARE of a variable in DO")
         self.require("begin")
         statements = self.statements("end", "exception")
         handlers = []
@@ -182,7 +184,7 @@ class _Body(Cursor):
         return found
 
     def step(self) -> Statement:
-        word, line = self.word, self.line
+        word, line, first = self.word, self.line, self.index
         if word in ("begin", "declare"):
             block = self.block()
             self.require(";")
@@ -205,7 +207,15 @@ class _Body(Cursor):
             return Execute(line, text)
         if self.take("raise"):
             return self.raising(line)
-        return Run(line, self.sql(";")[0])
+        parsed = self.sql(";")[0]
+        if self._has_into(first):
+            raise unsupported("INTO in DO")
+        return Run(line, parsed)
+
+    def _has_into(self, first: int) -> bool:
+        """Check whether the tokens from `first` on have an INTO that names variables, not the target of a command."""
+        types = self.types[first : self.index]
+        return any(word == "into" and before not in ("insert", "merge") for before, word in pairwise(types))
 
     def branches(self, line: int) -> If:
         """IF … THEN … [ELSIF … THEN …] [ELSE …] END IF."""

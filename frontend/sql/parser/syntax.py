@@ -111,10 +111,11 @@ LiftedKind = Literal["i4", "i8", "numeric", "string"]
 
 
 class ColumnReference(Expression):
-    """`a`, `t.a`, `s.t.a`, `t.*`, `*` (names [] and star)."""
+    """`a`, `t.a`, `s.t.a`, `t.*`, `*` (names [] and star). `variable`: the value of a PL/pgSQL variable of this name."""
 
     names: list[str]
     star: bool = False
+    variable: Expression | None = None
 
 
 class Constant(Expression):

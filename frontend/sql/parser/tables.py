@@ -21,7 +21,7 @@ LIKE_PARTS = (
     "statistics",
     "storage",
 )
-CONSTRAINT_START = frozenset(("constraint", "check", "unique", "primary", "foreign", "exclude"))
+CONSTRAINT_START = frozenset(("constraint", "check", "unique", "primary", "foreign"))
 RELATION_KINDS: dict[str, commands.RelationKind] = {
     "table": "table",
     "index": "index",
@@ -135,8 +135,12 @@ class TableParser(ChangeParser):
         self.expect(")")
         return result
 
+    def at_table_constraint(self) -> bool:
+        """Check whether a table constraint starts here. EXCLUDE is not reserved and may also name a column."""
+        return self.type in CONSTRAINT_START or (self.type == "exclude" and self.ahead() in ("(", "using"))
+
     def typed_element(self) -> commands.ColumnDefinition | commands.Constraint | commands.TableLike:
-        if self.type in CONSTRAINT_START:
+        if self.at_table_constraint():
             return self.table_constraint()
         position = self.position
         column = commands.ColumnDefinition(self.name(), None, position=position)
@@ -146,7 +150,7 @@ class TableParser(ChangeParser):
         return column
 
     def table_element(self) -> commands.ColumnDefinition | commands.Constraint | commands.TableLike:
-        if self.type in CONSTRAINT_START:
+        if self.at_table_constraint():
             return self.table_constraint()
         if self.type == "like":
             return self.table_like()

@@ -127,11 +127,13 @@ class VirtualPath:
     Attributes:
         reverse: the last rows first.
         key: (position of a column, the value that it has in all rows that are wanted); nothing else is told then.
+        key_is_array: the value of `key` is an array, and the column equals any of its elements.
     """
 
     conditions: tuple[ColumnCondition, ...] = ()
     reverse: bool = False
     key: tuple[int, Expression] | None = None
+    key_is_array: bool = False
 
 
 JoinKind = Literal["inner", "left", "right", "full", "semi", "anti"]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 if TYPE_CHECKING:
@@ -54,6 +54,14 @@ class VirtualRelation(Protocol):
         """(name, type OID, typmod) in order; attribute numbers count from 1."""
 
     @property
+    def is_table(self) -> bool:
+        """Whether it is a table in PostgreSQL, and so has system columns; the others are views."""
+
+    @property
+    def lookup_keys(self) -> Collection[int]:
+        """Positions of the columns by which `lookup` finds rows without computing all of them."""
+
+    @property
     def conditioned(self) -> frozenset[int]:
         """Positions of the columns of which it wants to know the conditions; its rows come from `batches`. Nothing: they come from `rows`."""
 
@@ -70,6 +78,9 @@ class VirtualRelation(Protocol):
 
     def lookup(self, position: int, value: Any, context: Context) -> Iterable[tuple[Any, ...]]:
         """The rows whose column at `position` (from 0) equals `value`; NULL equals nothing."""
+
+    def lookup_any(self, position: int, values: list[Any] | None, context: Context) -> Iterable[tuple[Any, ...]]:
+        """Return the rows whose column at `position` equals any element of an array, each row once."""
 
     def batches(self, context: Context, reading: Reading) -> Iterable[list[tuple[Any, ...]]]:
         """The same for a relation that is too long to be read whole: after some milliseconds' work there is a batch, though it be empty."""

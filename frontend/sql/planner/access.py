@@ -10,6 +10,7 @@ lined up with its key: equalities first, then one list of values, or one range. 
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Protocol
@@ -22,6 +23,7 @@ from frontend.sql.plan import logical, walk
 from frontend.sql.plan.physical import AccessPath, Bound, ColumnCondition, InvertedCondition, VirtualPath
 from frontend.sql.plan.walk import conjuncts
 from frontend.types import oids
+from frontend.types.facts import type_facts
 from storage.catalog import Catalog, Index, Table
 from storage.keys import KeyColumn, is_indexable
 from storage.optimizations import ENABLED
@@ -551,19 +553,52 @@ def _end(
 # ── virtual relations ───────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def virtual_key(
-    scan: logical.VirtualScan, conditions: Sequence[logical.Expression]
-) -> tuple[int, logical.Expression] | None:
-    """(position of a column, value) of an equality by which the relation can look its rows up; the condition is tested again."""
+def virtual_key(scan: logical.VirtualScan, conditions: Sequence[logical.Expression]) -> VirtualPath | None:
+    """Return a path that looks rows up by one column, or None. The condition is tested again.
+
+    Columns that name an object come first, because the relation then computes only the rows about that object.
+    """
     if not scan.relation.is_indexed or not ENABLED.catalog_lookups:
         return None
-    own = walk.produced_columns(scan)
-    for column, position in zip(scan.columns, scan.positions, strict=True):
+    own, keys = walk.produced_columns(scan), scan.relation.lookup_keys
+    for column, position in sorted(zip(scan.columns, scan.positions, strict=True), key=lambda at: at[1] not in keys):
         key = logical.ColumnRef(type=column.type, typmod=column.typmod, id=column.id)
-        for condition in conditions:
-            match = _match(condition, key, own)
-            if match is not None and match.kind == "=" and match.value is not None and column.type != oids.BOOL:
-                return position, match.value
+        matches = [match for each in conditions if (match := _match(each, key, own) or _match_name(each, key, own))]
+        for match in matches:
+            if match.kind == "=" and match.value is not None and column.type != oids.BOOL:
+                return VirtualPath(key=(position, match.value))
+        for match in matches if position in keys else ():
+            if match.kind in ("in", "any"):
+                listed = logical.ArrayConstructor(type=type_facts()[column.type].array, elements=tuple(match.items))
+                return VirtualPath(key=(position, match.value or listed), key_is_array=True)
+    return None
+
+
+_NAME_EQUALITIES = ("nameeqtext(name,text)", "texteqname(text,name)", "texteq(text,text)")
+_EXACT_NAME = re.compile(r"\^\((\w+)\)\$")
+"""The regular expression by which psql asks for an object of one name."""
+
+
+def _match_name(condition: logical.Expression, key: logical.Expression, own: frozenset[int]) -> _Match | None:
+    """Match a column of type name that is compared with text, as drivers send it, or with psql's pattern."""
+
+    def is_key(operand: logical.Expression) -> bool:
+        return (operand.operand if isinstance(operand, logical.Cast) and operand.type == oids.TEXT else operand) == key
+
+    if key.type != oids.NAME:
+        return None
+    if isinstance(condition, logical.Quantified) and not condition.all and is_key(condition.operand):
+        if getattr(condition.comparison, "signature", "") in _NAME_EQUALITIES and _independent(condition.array, own):
+            return _Match("any", condition.array, condition)
+    elif isinstance(condition, logical.Call) and condition.signature in _NAME_EQUALITIES:
+        for operand, value in (condition.arguments, condition.arguments[::-1]):
+            if is_key(operand) and _independent(value, own):
+                return _Match("=", value, condition)
+    elif isinstance(condition, logical.Call) and condition.signature == "nameregexeq(name,text)":
+        operand, pattern = condition.arguments
+        exact = isinstance(pattern, logical.Constant) and _EXACT_NAME.fullmatch(pattern.value or "")
+        if exact and is_key(operand):
+            return _Match("=", logical.Constant(type=key.type, value=exact[1]), condition)
     return None
 
 

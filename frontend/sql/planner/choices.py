@@ -19,7 +19,7 @@ from frontend.sql.compiler.expressions import is_plain_equality
 from frontend.sql.compiler.pipeline import produced, references
 from frontend.sql.executor.stored_numbers import VALUES_MAX
 from frontend.sql.plan import logical, walk
-from frontend.sql.plan.physical import AccessPath, HashLookup, NestedLoop, OrderedAggregate, PresortedSort, VirtualPath
+from frontend.sql.plan.physical import AccessPath, HashLookup, NestedLoop, OrderedAggregate, PresortedSort
 from frontend.sql.plan.walk import conjuncts
 from frontend.sql.planner import invariants
 from frontend.sql.planner.access import (
@@ -322,8 +322,10 @@ class Planner(JoinPlanner):
         self, scan: logical.VirtualScan, conditions: Sequence[logical.Expression]
     ) -> logical.VirtualScan | None:
         """The scan with a key to look up; None where the conditions give none."""
-        key = virtual_key(scan, conditions)
-        return None if key is None else replace(scan, path=VirtualPath(key=(key[0], self.expressions(key[1]))))
+        path = virtual_key(scan, conditions)
+        if path is None or path.key is None:
+            return None
+        return replace(scan, path=replace(path, key=(path.key[0], self.expressions(path.key[1]))))
 
     # ── order and limit ────────────────────────────────────────────────────────────────────────────────────────────
 

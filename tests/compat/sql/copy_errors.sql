@@ -82,3 +82,12 @@ COPY foreign_text FROM STDIN (ENCODING 'win1252');
 é	1
 \.
 SELECT * FROM foreign_text;
+-- A blank inside a number is an error, also where a whole column is read at once.
+CREATE TABLE amounts (n numeric);
+COPY amounts FROM STDIN;
+1
+1 000
+\.
+COPY amounts FROM STDIN (FORMAT csv);
+1.5 2.5
+\.

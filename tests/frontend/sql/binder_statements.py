@@ -278,7 +278,7 @@ select a like 'x' from t
 select s like 'x' escape 1 from t
 select collation for (1)
 select a collate "C" from t
-select s collate "de_DE" from t
+select s collate "nonesuch" from t
 select 'a' collate "C" < 'b'
 select (1, 'a'), row(1, 2.5, null)
 select (select 1, 2)

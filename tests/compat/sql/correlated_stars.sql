@@ -1,0 +1,28 @@
+-- A star in a view or a policy is written out as the binder resolved it, whatever the queries around it are.
+CREATE TYPE point2 AS (x int, y int);
+CREATE TABLE folder (id int PRIMARY KEY, parent int);
+CREATE TABLE doc (folder int, at point2);
+INSERT INTO folder VALUES (1, NULL), (2, 1), (3, 2);
+INSERT INTO doc VALUES (3, '(1,2)');
+CREATE VIEW v1 AS SELECT (WITH RECURSIVE up AS (SELECT * FROM folder WHERE id = doc.folder UNION ALL SELECT f.* FROM folder f JOIN up ON f.id = up.parent) SELECT count(*) FROM up) FROM doc;
+CREATE VIEW v2 AS SELECT z.* FROM doc, LATERAL (WITH RECURSIVE up AS (SELECT * FROM folder WHERE id = doc.folder UNION SELECT f.* FROM folder f JOIN up ON f.id = up.parent) SELECT * FROM up) z;
+CREATE VIEW v3 AS SELECT z.* FROM doc, LATERAL (WITH own AS (SELECT * FROM folder WHERE id = doc.folder) SELECT * FROM own, folder f (a, b)) z;
+CREATE VIEW v4 AS WITH c AS (SELECT * FROM folder) SELECT * FROM (WITH c AS (SELECT * FROM c WHERE id > 1) SELECT * FROM c) s;
+CREATE VIEW v5 AS SELECT z.* FROM doc, LATERAL (SELECT (doc.at).*, doc.*) z;
+CREATE VIEW v6 AS SELECT z.* FROM doc, LATERAL (SELECT * FROM folder a JOIN (SELECT doc.folder AS id) b USING (id)) z;
+CREATE VIEW v7 AS SELECT id FROM folder WHERE EXISTS (SELECT * FROM (SELECT 1, 2) s, doc WHERE doc.folder = id);
+CREATE VIEW v8 AS SELECT z.* FROM doc JOIN LATERAL (SELECT * FROM generate_series(1, doc.folder) g, unnest(ARRAY[doc.at]) u) z ON EXISTS (SELECT z.*);
+CREATE MATERIALIZED VIEW v9 AS SELECT (WITH RECURSIVE up AS (SELECT * FROM folder WHERE id = doc.folder UNION ALL SELECT f.* FROM folder f JOIN up ON f.id = up.parent) SELECT count(*) FROM up) FROM doc;
+CREATE POLICY p ON doc USING ((WITH RECURSIVE up AS (SELECT * FROM folder WHERE id = doc.folder UNION ALL SELECT f.* FROM folder f JOIN up ON f.id = up.parent) SELECT count(*) FROM up) > 1);
+ALTER TABLE folder ADD name text;
+ALTER TABLE doc ADD id int;
+SELECT * FROM v1;
+SELECT * FROM v2 ORDER BY 1;
+SELECT * FROM v3 ORDER BY a;
+SELECT * FROM v4 ORDER BY 1;
+SELECT x, y, folder, at::text FROM v5;
+SELECT * FROM v6;
+SELECT * FROM v7;
+SELECT * FROM v8 ORDER BY 1;
+REFRESH MATERIALIZED VIEW v9;
+SELECT * FROM v9;
