@@ -66,6 +66,7 @@ class Switches:
         min_max_scans: each min and max reads one row. An index orders the argument; no FILTER. Several of them
             need an input that is not volatile.
         catalog_lookups: a system catalog looks rows up by a column. The condition is an equality, and is tested again.
+        partial_catalogs: such a look-up computes only the rows about one object. The column holds its name or OID.
         hash_lookups: a correlated scan without an index reads a hash table that is built once. Its other conditions are
             neither correlated nor volatile.
         hashed_exists: a correlated EXISTS becomes membership in a set that is built once. It is correlated by
@@ -177,6 +178,7 @@ class Switches:
     ordered_groups: bool = True
     min_max_scans: bool = True
     catalog_lookups: bool = True
+    partial_catalogs: bool = True
     hash_lookups: bool = True
     hashed_exists: bool = True
 
