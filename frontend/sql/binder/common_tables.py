@@ -61,7 +61,7 @@ def wrap_with(query: Query, plan: logical.Plan) -> logical.Plan:
     definitions = []
     for entry in entries:
         assert entry.definition is not None
-        definitions.append(replace(entry.definition, references=entry.references))
+        definitions.append(entry.definition)
         if not entry.references and not entry.definition.modifies:
             query.binding.forget_rights(entry.rights)  # it never runs
     return logical.With(columns=plan.columns, ctes=tuple(definitions), body=plan)

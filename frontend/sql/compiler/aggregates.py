@@ -203,7 +203,7 @@ def produce_aggregate(pipe: Pipeline, node: logical.Aggregate, scope: Scope, nee
     calls = [
         (column, _Call(pipe, call))
         for column, call in zip(node.columns[key_count:], node.aggregates, strict=False)
-        if column.id in needed
+        if column.id in needed or walk.is_volatile(call)
     ]
     used = references(node.keys) | references(tuple([call.call.arguments for _, call in calls]))
     for _, call in calls:

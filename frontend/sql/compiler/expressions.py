@@ -11,7 +11,7 @@ them apart, but tests for None only what can be None: NOT NULL columns, constant
 
 Arguments that are tested and then used are bound by `:=` in the test, so everything stays one expression, evaluation stays
 lazy, and a subquery is a `(yield from …)` in its place. Parts that do not depend on a row (parameters, stable calls over them)
-are computed once before the loops; where a CASE, AND or OR decides whether they are evaluated at all, once with the first row that asks.
+are computed once: before the loops if they are immutable and no CASE, AND or OR guards them, else for the first row that asks.
 """
 
 from __future__ import annotations
@@ -96,6 +96,7 @@ class Expressions:
         self.module = function.module
         self.plans = plans
         self._lazy = 0
+        self.in_scan_filter = False
         self.known: dict[logical.Expression, Binding] = {}
         """Expressions that the current row has a value of already, in the place that is being written."""
 
@@ -180,7 +181,7 @@ class Expressions:
 
     def _invariant(self, expression: logical.Expression) -> bool:
         """Whether the value is the same for all rows of this function's run."""
-        if self.function.kind == "plain":
+        if self.function.kind == "plain" or self.plans.changes_settings:
             return False
         useful = False
         for item in walk.walk(expression):
@@ -195,24 +196,44 @@ class Expressions:
         return useful
 
     def _hoisted(self, expression: logical.Expression, binding: Binding) -> Binding:
-        """Computed once: before the first row, or where a CASE, AND or OR decides whether it is at all, with the first row that asks."""
+        """Return the binding of an expression, computed only once if it is the same for all rows."""
         if is_atom(binding.code) or not ENABLED.invariant_hoisting or not self._invariant(expression):
             return binding
-        if not self._lazy:
-            return Binding(self.function.hoist(binding.code), binding.nullable)
+        return Binding(self._once(expression, binding.code), binding.nullable)
+
+    def _once(self, expression: logical.Expression, code: str) -> str:
+        """Return source that computes `code` once.
+
+        It may fail without any row only where PostgreSQL's planner evaluates it: to fold an immutable expression, or to
+        estimate a table's filter.
+        """
+        is_stable = any(isinstance(item, logical.Call) and item.volatile != "i" for item in walk.walk(expression))
+        if not self._lazy and (self.in_scan_filter or not is_stable):
+            return self.function.hoist(code)
         cell = self.function.cell()
-        keep = self.module.bind(values.keep_first, "keep_first")
-        return Binding(f"({cell}[0] if {cell} else {keep}({cell}, {binding.code}))", binding.nullable)
+        return f"({cell}[0] if {cell} else {self.module.bind(values.keep_first, 'keep_first')}({cell}, {code}))"
+
+    def _operands(self, operands: Sequence[logical.Expression], scope: Scope) -> tuple[str, list[Binding]]:
+        """Return the bindings of operands, and source to put before their use.
+
+        Tests for NULL skip the later operands, so volatile ones are evaluated beforehand, in order.
+        """
+        bindings = [self.value(operand, scope) for operand in operands]
+        if len(operands) < 2 or not walk.is_volatile(tuple(operands)):
+            return "", bindings
+        kept = [self._kept(binding) for binding in bindings]
+        return f"({', '.join([code for code, _ in kept])}) and ", [binding for _, binding in kept]
 
     def _call(self, expression: logical.Call, scope: Scope) -> Binding:
         if _waits(expression):
             return self._blocking(expression, registry.SCALARS[expression.signature], scope)
-        arguments = [self.value(argument, scope) for argument in expression.arguments]
+        before, arguments = self._operands(expression.arguments, scope)
         build, uses = self._builder(expression)
         if expression.strict:
-            return self._hoisted(expression, self.strict(arguments, build, uses, _is_never_null(expression)))
-        codes = [argument.code for argument in arguments]
-        return self._hoisted(expression, Binding(build(codes), True))
+            result = self.strict(arguments, build, uses, _is_never_null(expression))
+        else:
+            result = Binding(build([argument.code for argument in arguments]), True)
+        return Binding(f"({before}{result.code})", result.nullable) if before else self._hoisted(expression, result)
 
     def _builder(self, expression: logical.Call) -> tuple[Callable[[Sequence[str]], str], list[int]]:
         """How the call is written, given its arguments' source, and how often each argument occurs in it."""
@@ -317,7 +338,7 @@ class Expressions:
         if not self._lazy and self._invariant(expression):
             value = self.value(expression, scope)
             return f"({value.code} is {form == '{}'})"
-        arguments = [self.value(argument, scope) for argument in expression.arguments]
+        before, arguments = self._operands(expression.arguments, scope)
         build, uses = self._builder(expression)
         tests, codes = self._tests(arguments, uses, "is not None")
         if tests is None:
@@ -327,7 +348,7 @@ class Expressions:
             body = f"({body}) is False"
         else:
             body = form.format(body)
-        return "(" + " and ".join([*tests, body]) + ")"
+        return "(" + before + " and ".join([*tests, body]) + ")"
 
     def _blocking(self, expression: logical.Call, implementation: Any, scope: Scope) -> Binding:
         """A function that waits: it says how long, as often as it likes, and the execution pauses."""
@@ -470,11 +491,11 @@ class Expressions:
         return Binding(f"({same})" if expression.negated else f"(not {same})", False)
 
     def _null_if(self, expression: logical.NullIf, scope: Scope) -> Binding:
-        left_code, left = self._kept(self.value(expression.left, scope))
-        right = self.value(expression.right, scope)
+        before, (first, right) = self._operands((expression.left, expression.right), scope)
+        left_code, left = self._kept(first)
         equal = self._compare(expression.equality, scope, left, right, how="test")
         if left_code == left.code:
-            return Binding(f"(None if {equal} else {left.code})", True)
+            return Binding(f"(None if {before}{equal} else {left.code})", True)
         return Binding(f"(None if {left_code} is None or {equal} else {left.code})", True)
 
     def _case(self, expression: logical.CaseExpression, scope: Scope) -> Binding:
@@ -616,12 +637,13 @@ class Expressions:
                 expression.comparison, f"{self.module.bind(values.flattened, 'flattened')}({array.code})", ""
             )
             if code is not None:
-                members = self.function.hoist(code)
+                members = self.module.fresh("t")
                 key = hash_key(expression.operand.type)
                 lookup = f"{self.module.bind(key, 'hash_key')}({operand.code})" if key is not None else operand.code
                 # The array itself NULL: members is None. Nothing is among no elements, not even NULL.
                 return Binding(
-                    f"(None if {members} is None else False if not {members}[0] and not {members}[1] "
+                    f"(None if ({members} := {self._once(expression.array, code)}) is None "
+                    f"else False if not {members}[0] and not {members}[1] "
                     f"else None if {is_none(operand_code)} else True if {lookup} in {members}[0] "
                     f"else None if {members}[1] else False)",
                     True,
@@ -632,7 +654,8 @@ class Expressions:
         return Binding(f"{name}({operand_code}, {array.code}, lambda {left}, {right}: {comparison})", True)
 
     def _is_fixed(self, expression: logical.Expression) -> bool:
-        return self.function.kind != "plain" and all(
+        may_change = self.function.kind == "plain" or self.plans.changes_settings
+        return not may_change and all(
             not isinstance(item, logical.ColumnRef | logical.CaseValue | logical.Plan)
             and not (isinstance(item, logical.Call) and item.volatile == "v")
             for item in walk.walk(expression)
@@ -643,13 +666,13 @@ class Expressions:
         less = expression.operator.startswith("<")
         triples = list(zip(expression.left, expression.right, expression.parts, strict=True))
         for left_side, right_side, (less_than, equality) in reversed(triples):
-            left_code, left = self._kept(self.value(left_side, scope))
-            right_code, right = self._kept(self.value(right_side, scope))
+            before, pair = self._operands((left_side, right_side), scope)
+            (left_code, left), (right_code, right) = map(self._kept, pair)
             sides = (left._replace(nullable=False), right._replace(nullable=False))
             below = self._compare(less_than, scope, *sides)
             equal = self._compare(equality, scope, *sides)
             decided = below if less else f"(not {below})"
-            nulls = f"{is_none(left_code)} or {is_none(right_code)}"
+            nulls = f"{before}{is_none(left_code)} or {is_none(right_code)}"
             text = f"(None if {nulls} else {text} if {equal} else {decided})"
         return Binding(text, True)
 

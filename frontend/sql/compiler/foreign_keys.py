@@ -6,9 +6,9 @@ where deferred.
     DELETE, UPDATE of the parent    no child may refer to it         NO ACTION, RESTRICT: 23503
                                     or the children follow           CASCADE, SET NULL, SET DEFAULT: written, and so on from them
 
-The statement queues (links, key, old row, new row) for each row that it wrote; `finish_statement` first lets the actions run
-their course, which may queue more, and then makes the checks, each against what the transaction sees by then. A check is
-skipped where its row is gone again. Adjudication does the rest: a parent deleted elsewhere collides with the KEY SHARE check.
+The statement queues (links, key, old row, new row) for each row that it wrote. `finish_statement` works through the queue in
+the order of PostgreSQL's triggers: row by row, first as a parent and then as a child, and what actions write joins the end.
+A check is skipped where its row is gone again. Adjudication does the rest: a parent deleted elsewhere collides with the KEY SHARE check.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from frontend.isolation.transaction import EXCLUSIVE, KEY_SHARE
 from frontend.sql.executor import key_types, ranges
 from frontend.sql.executor.action_text import action_context
 from frontend.sql.plan import logical
+from frontend.sql.plan.value_identity import identity
 from frontend.types import oids
 from storage.catalog import Catalog, Constraint, Index, Table
 from storage.keys import KeyColumn, column_encoder, prefix, successor
@@ -46,18 +47,26 @@ class Links:
 
     Args:
         changed: attribute numbers that an UPDATE assigns; None for INSERT and DELETE.
+        was_written: the transaction has written the old row, so checks of it may still be waiting.
     """
 
-    def __init__(self, target: logical.WriteTarget, writer: RowWriter, changed: frozenset[int] | None) -> None:
+    def __init__(
+        self,
+        target: logical.WriteTarget,
+        writer: RowWriter,
+        changed: frozenset[int] | None,
+        *,
+        was_written: bool = False,
+    ) -> None:
         self.table = target.table
         self.key_columns = target.table.key_columns
         self.writer = writer
-        # A row that gets another key is another row to the checks that already wait for COMMIT.
-        moves = changed is not None and bool(changed & set(self.key_columns))
+        # A row that gets another key is another row to the checks that are waiting.
+        self.follows_moves = was_written and changed is not None and bool(changed & set(self.key_columns))
         self.own = [
             constraint
             for constraint in target.checked_later
-            if changed is None or changed & set(constraint.columns) or (moves and constraint.deferrable)
+            if changed is None or changed & set(constraint.columns) or self.follows_moves
         ]
         self.referencing = [
             (table, constraint)
@@ -97,8 +106,8 @@ def _take(row: Row, numbers: Sequence[int]) -> tuple[Any, ...]:
 
 
 def _is_same(old: tuple[Any, ...], new: tuple[Any, ...]) -> bool:
-    """Whether a key has not changed at all: 1.0 becoming 1.00, or -0 becoming 0, is passed on though they are equal."""
-    return old == new and repr(old) == repr(new)
+    """Whether a key has not changed at all: 1.0 becoming 1.00 is a change though they are equal; NaN staying NaN is none."""
+    return identity(old) == identity(new)
 
 
 def is_deferred(constraint: Constraint, said: dict[int | None, bool] | None) -> bool:
@@ -114,52 +123,49 @@ def is_deferred(constraint: Constraint, said: dict[int | None, bool] | None) -> 
 
 
 def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
-    """Run the actions of all that was written, then the checks."""
-    checks: list[Deferred] = []
+    """Run the actions and checks of all that was written, or leave checks for COMMIT."""
+    transaction, context = state.transaction, state.context
     acted_on: dict[int, ChildTable] = {}
-    place = 0
-    while place < len(queue):
-        links, key, old, new = queue[place]
-        place += 1
+    is_as_written = len(queue) == 1 and queue[0][2] is None  # one row was inserted, and nothing else has been done
+    parents = None if is_as_written else Parents()
+    for place, (links, key, old, new) in enumerate(queue, 1):  # the queue grows meanwhile
         if place > DEPTH_MAX:
             raise SqlError("54001", "foreign-key actions reach too many rows in one statement")
-        if new is not None:
-            for constraint in links.own:
-                values = _take(new, constraint.columns)
-                if (
-                    old is None
-                    or values != _take(old, constraint.columns)
-                    or (constraint.deferrable and _take(new, links.key_columns) != _take(old, links.key_columns))
-                ):
-                    checks.append(Deferred(links.table, constraint, key, values, False))
         if old is not None:
             for table, constraint in links.referencing:
                 values = _take(old, constraint.foreign_columns)
                 if None in values or (new is not None and _is_same(values, _take(new, constraint.foreign_columns))):
                     continue
                 action = constraint.on_delete if new is None else constraint.on_update
-                if action in "ar":
-                    checks.append(Deferred(links.table, constraint, key, values, True, action == "r"))
-                else:
+                if action not in "ar":
                     yield from _act(state, queue, acted_on, table, constraint, action, values, new)
-                    if action == "d":
-                        # The default may be the very key that goes away.
-                        checks.append(Deferred(links.table, constraint, key, values, True))
+                    parents = Parents()  # the action may have removed some
+                if action not in "ard":  # a default may be the very key that goes away
+                    continue
+                check = Deferred(links.table, constraint, key, values, True, action == "r")
+                if action == "a" and is_deferred(constraint, state.constraints_deferred):
+                    state.deferred.append(check)
+                else:
+                    yield from _check_parent_side(transaction, context, check)
+        if new is not None:
+            for constraint in links.own:
+                values = _take(new, constraint.columns)
+                if (
+                    old is not None
+                    and values == _take(old, constraint.columns)
+                    and not (links.follows_moves and _take(new, links.key_columns) != _take(old, links.key_columns))
+                ):
+                    continue
+                check = Deferred(links.table, constraint, key, values, False)
+                if is_deferred(constraint, state.constraints_deferred):
+                    state.deferred.append(check)
+                elif constraint.kind == "u":
+                    _check_unique(transaction, context, check)
+                elif parents is None:
+                    _check_child_side(transaction, context, check, is_as_written)  # HOT: nothing to wait for
+                else:
+                    parents.check(transaction, context, check)
         if not place % CHUNK:
-            yield EMPTY
-    is_as_written = len(queue) == 1 and queue[0][2] is None  # one row was inserted, and nothing else has been done
-    parents = Parents() if len(checks) > 1 else None
-    for count, check in enumerate(checks):
-        if is_deferred(check.constraint, state.constraints_deferred) and not check.restricts:
-            state.deferred.append(check)
-        elif not check.parent_side and check.constraint.kind != "u":
-            if parents is None:
-                _check_child_side(state.transaction, state.context, check, is_as_written)  # HOT: nothing to wait for
-            else:
-                parents.check(state.transaction, state.context, check)
-        else:
-            yield from _check(state.transaction, state.context, check)
-        if not count % CHUNK:
             yield EMPTY
 
 
@@ -291,17 +297,17 @@ def _check_child_side(transaction: Transaction, context: Context, check: Deferre
         is_as_written: it is known that the row still has these values.
     """
     constraint, values, table = check.constraint, check.values, check.table
+    if None in values and not (constraint.match_full and any(value is not None for value in values)):
+        return False
+    if not is_as_written and not _is_as_checked(transaction, check):
+        return False
     if None in values:
-        if not constraint.match_full or not any(value is not None for value in values):
-            return False
         raise SqlError(
             "23503",
             f'insert or update on table "{table.name}" violates foreign key constraint "{constraint.name}"',
             detail="MATCH FULL does not allow mixing of null and nonnull key values.",
             **_names(context, table, constraint),
         )
-    if not is_as_written and not _is_as_checked(transaction, check):
-        return False
     catalog = context.catalog
     parent = catalog.table(constraint.foreign_table)
     wanted = key_types.in_parent_types(table, parent, constraint, values, context)
@@ -677,7 +683,7 @@ def _update_children(
             if is_user_type(table.columns[number - 1].type):
                 child.assigned(number, oids.UNKNOWN, None, context)  # a domain may refuse NULL
     changed = frozenset(columns)
-    links = Links(child.target, child.writer, changed)
+    links_of = {flag: Links(child.target, child.writer, changed, was_written=flag) for flag in (False, True)}
     update = child.writer.updater(changed)
     for count, (key, row) in enumerate(found):
         new = row.copy()
@@ -685,6 +691,7 @@ def _update_children(
             new[number - 1] = value
         for number, default in defaults.items():
             new[number - 1] = default(context)
+        links = links_of[transaction.written(key) is not None]
         queue.append((links, update(transaction, key, row, new, context), row, new))
         if not count % CHUNK:
             yield EMPTY

@@ -16,7 +16,7 @@ from typing import Any
 from frontend.sql.compiler.pipeline import Consume, Needed, Pipeline, produced, references
 from frontend.sql.compiler.source import Scope
 from frontend.sql.executor import operators, spilling
-from frontend.sql.plan import logical
+from frontend.sql.plan import logical, walk
 from frontend.sql.plan.physical import AccessPath, HashJoin, HashLookup, NestedLoop
 from frontend.types.registry import hash_key
 
@@ -55,7 +55,7 @@ def _produce_side(pipe: Pipeline, node: logical.Plan, scope: Scope, needed: Need
     ids = sorted(needed & produced(node))
 
     def write(inner_pipe: Pipeline, inner: Scope) -> None:
-        inner_pipe.produce(node, inner, ids, lambda row: inner_pipe.function.line(f"push({_row_code(row, ids)})"))
+        inner_pipe.produce(node, inner, ids, lambda row: inner_pipe.function.push(_row_code(row, ids)))
 
     row = pipe.module.fresh("r")
     call = pipe.rows_function("part", node, scope, write)
@@ -393,6 +393,8 @@ def produce_nested_loop(pipe: Pipeline, node: NestedLoop, scope: Scope, needed: 
     def each(row: Scope) -> None:
         if node.kind == "inner":
             _inner_loop(pipe, node, row, right_needed, memory, consume)
+        elif node.kind == "left" and memory is None and walk.has_effects(node.right):
+            _as_rows(pipe, node, row, right_needed, consume, _left_loop_rows)
         elif node.kind == "left":
             _left_loop(pipe, node, row, right_needed, memory, consume)
         else:
@@ -469,6 +471,19 @@ def _left_loop(
     with function.block(f"for {match} in {matches} or {nulls}:"):
         function.counted_tick()
         consume({**row, **pipe.unpack(match, kept, nullable=True)})
+
+
+def _left_loop_rows(pipe: Pipeline, node: NestedLoop, row: Scope, ids: list[int]) -> None:
+    """The matches of one left row, or a row of NULLs, each computed only when it is asked for."""
+    function = pipe.function
+    function.line("is_matched = False")
+
+    def match(both: Scope) -> None:
+        function.line("is_matched = True")
+        function.push(_row_code(both, ids))
+
+    _inner_loop(pipe, node, row, frozenset(ids), None, match)
+    function.line(f"if not is_matched: push({_row_code(row, ids, frozenset(ids))})")
 
 
 def _nested_loop_rows(pipe: Pipeline, node: NestedLoop, scope: Scope, ids: list[int]) -> None:

@@ -119,7 +119,7 @@ def produce_insert(pipe: Pipeline, node: logical.Insert, scope: Scope, needed: N
                 function.line(f"raise {module.bind(modifying.no_arbiter, 'no_arbiter')}()")
         if conflict.assignments is not None:
             changed = frozenset([number for number, _ in conflict.assignments])
-            conflict_links = _links(pipe, node.target, writer, changed)
+            conflict_links = _links(pipe, node.target, writer, changed, "key")
 
     def built(inner: Scope) -> str:
         parts = ["None" if value is None else pipe.code(value, inner) for value in node.values]
@@ -143,7 +143,8 @@ def produce_insert(pipe: Pipeline, node: logical.Insert, scope: Scope, needed: N
             _returned(pipe, node, {**scope, node.xmax_id: Binding("0", False)}, row, consume)
 
     many = conflict is None and not node.columns and function.kind != "plain" and ENABLED.bulk_inserts
-    gatherer = new_references.gatherer(node.target) if many and listens else None
+    # Bulk checks assume that the new rows stay, which the foreign key actions of another modification may undo.
+    gatherer = new_references.gatherer(node.target) if many and listens and pipe.plans.modifies_once else None
     if many and (gatherer is not None or not listens):
         _insert_in_batches(pipe, node, scope, used, built, gathers, gatherer)
     elif gathers:
@@ -266,10 +267,17 @@ def _insert_or_else(
             _returned(pipe, node, {**scope, node.xmax_id: xmax}, written, consume)
 
 
-def _links(pipe: Pipeline, target: logical.WriteTarget, writer: Any, changed: frozenset[int] | None) -> str:
-    """Name of the foreign-key links that an update of `changed` (None: a delete) can touch; "" for none."""
-    links = foreign_keys.Links(target, writer, changed)
-    return pipe.module.bind(links, "links") if links.concerned else ""
+def _links(
+    pipe: Pipeline, target: logical.WriteTarget, writer: Any, changed: frozenset[int] | None, old_key: str
+) -> str:
+    """Source of the foreign-key links that an update of `changed` (None: a delete) can touch; "" for none."""
+    links, again = (foreign_keys.Links(target, writer, changed, was_written=flag) for flag in (False, True))
+    if not again.concerned:
+        return ""
+    bind = partial(pipe.module.bind, hint="links")
+    if not again.follows_moves:
+        return bind(links)
+    return f"({bind(again)} if {pipe.reader()}.written({old_key}) else {bind(links)})"
 
 
 # ── update and delete ───────────────────────────────────────────────────────────────────────────────────────────────
@@ -281,9 +289,9 @@ def produce_update(pipe: Pipeline, node: logical.Update, scope: Scope, needed: N
     writer = row_writer(node.target)
     changed = frozenset([number for number, _ in node.assignments])
     update = module.bind(writer.updater(changed), "update")
-    links = _links(pipe, node.target, writer, changed)
     transaction, context = function.need("transaction"), function.need("context")
     key, old, new = module.fresh("key"), module.fresh("old"), module.fresh("new")
+    links = _links(pipe, node.target, writer, changed, key)
     function.line("processed = 0")
 
     def store(inner: Scope) -> None:
@@ -308,9 +316,9 @@ def produce_delete(pipe: Pipeline, node: logical.Delete, scope: Scope, needed: N
     function, module = pipe.function, pipe.module
     writer = row_writer(node.target)
     delete = module.bind(writer.delete, "delete")
-    links = _links(pipe, node.target, writer, None)
     transaction, context = function.need("transaction"), function.need("context")
     key, old = module.fresh("key"), module.fresh("old")
+    links = _links(pipe, node.target, writer, None, key)
     function.line("processed = 0")
 
     def store(inner: Scope) -> None:
@@ -447,10 +455,10 @@ class _MergeActions:
             _check_policies(pipe, self.target, action.policies, self.scope, new, ids)
             changed = frozenset([number for number, _ in action.assignments])
             update = module.bind(self.writer.updater(changed), "update")
-            stored = f"{key} = {update}(transaction, {key}, {old}, {new}, context)"
-            queued = f"{key}, {old}, {new}"
+            stored = f"new_key = {update}(transaction, {key}, {old}, {new}, context)"
+            queued = f"new_key, {old}, {new}"
         function.line(stored)
-        links = _links(pipe, self.target, self.writer, changed)
+        links = _links(pipe, self.target, self.writer, changed, key)
         if links:
             function.line(f"{_queue(pipe)}.append(({links}, {queued}))")
 

@@ -158,7 +158,10 @@ class Pipeline:
         parameters = ["state", *extra, *[binding.code for binding in inner.values()]]
         function = Function(self.module, name, parameters, kind)
         pipe = Pipeline(self.plans, function)
+        is_modifying = isinstance(nodes, logical.CteDefinition) and nodes.modifies  # it always runs to its end
+        function.has_effects = kind == "rows" and not is_modifying and walk.has_effects(nodes)
         result = build(pipe, inner)
+        function.defer_errors()
         function.finish(result)
         return name, [scope[identity].code for identity in outer]
 

@@ -141,6 +141,9 @@ def is_bounded(node: object, *, but_for_scans: bool = False) -> bool:
                 return False
         elif isinstance(item, logical.Merge):
             return False
+        elif isinstance(item, logical.SetOperation):
+            if walk.has_effects(item):
+                return False  # an inline plan computes all its rows, whatever a LIMIT needs
         elif isinstance(item, logical.Delete):
             if item.target.referencing:
                 return False  # its actions read and write without bound
@@ -200,6 +203,9 @@ _PASS_GOAL_ON = (
 """Nodes that tell what they read how many rows are wanted (`Pipeline.row_goal`)."""
 
 
+_MODIFICATIONS = (logical.Insert, logical.Update, logical.Delete, logical.Merge)
+
+
 class PlanCompiler:
     """Compiles one statement; shared by all functions of its module."""
 
@@ -208,7 +214,10 @@ class PlanCompiler:
         self.instrument = instrument
         self.instruments: dict[int, int] = {}
         self.tables: dict[int, int] = {}  # id of a WITH query → frame slot of its `CommonRows`
+        self.modifying: set[int] = set()  # ids of the WITH queries that modify data
         self.reads = False
+        self.changes_settings = False  # stable functions may change their values while the statement runs
+        self.modifies_once = True  # no other INSERT, UPDATE, DELETE or MERGE is part of the statement
         self.queue = -1  # frame slot of the foreign-key work that waits for the end of the statement
         self.gathered = -1  # the same of rows that are written many at once
 
@@ -219,18 +228,27 @@ class PlanCompiler:
         function = Function(module, "run", ["state"], "rows")
         pipe = Pipeline(self, function)
         ids = [column.id for column in statement.columns]
+        nodes = list(walk.walk(plan))
+        self.changes_settings = any(
+            isinstance(item, logical.Call) and item.signature.startswith("set_config(") for item in nodes
+        )
+        self.modifies_once = sum([isinstance(item, _MODIFICATIONS) for item in nodes]) <= 1
 
         def consume(scope: Scope) -> None:
             if statement.columns:
                 function.line(f"push({self._row(scope, ids)})")
                 if function.kind == "rows":
                     _end_batch_after_large(function, statement.columns, scope)
-            elif isinstance(plan, logical.Insert | logical.Update | logical.Delete | logical.Merge):
+                    if any(map(walk.is_volatile_call, nodes)):
+                        function.line("if state.cursor_view and out: yield out; out = []; push = out.append")
+            elif isinstance(plan, _MODIFICATIONS):
                 function.line("pass")
             else:
                 function.line("push(())")
 
         pipe.produce(plan, {}, ids, consume)
+        if not statement.writes:
+            function.defer_errors("state.cursor_view")
         if self.reads and statement.writes:
             function.preamble.insert(0, "state.reader = state.transaction.view()")
             function.line("state.reader = None")
@@ -323,7 +341,8 @@ class PlanCompiler:
         call = f"{name}({', '.join(['state', *arguments])})"
         if function.kind != "plain":
             call = f"(yield from {call})"
-        if arguments and (not keyed or walk.has_effects(plan) or not ENABLED.subquery_memoization):
+        may_remember = keyed and ENABLED.subquery_memoization and not self.changes_settings
+        if arguments and (not may_remember or walk.has_effects(plan)):
             return call
         frame = function.need("frame")
         if not arguments:
@@ -375,7 +394,10 @@ class PlanCompiler:
         def array(pipe: Pipeline, inner: Scope) -> str:
             rows, places = pipe.materialize(plan, inner, [column])
             place = places.get(column, (0, True))[0]
-            return f"[row[{place}] for row in {rows}]"
+            elements = f"[row[{place}] for row in {rows}]"
+            if plan.columns[0].type != expression.type:
+                return elements
+            return f"{module.bind(values.accumulated_arrays, 'accumulated_arrays')}({elements})"
 
         build = {logical.ScalarSubquery: scalar, logical.Exists: exists, logical.ArraySubquery: array}[type(expression)]
         name, arguments = host.sub_function("sub", "value", plan, scope, build)

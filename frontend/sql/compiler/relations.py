@@ -40,7 +40,10 @@ def produce_filter(pipe: Pipeline, node: logical.Filter, scope: Scope, needed: N
 
     def passed(inner: Scope) -> None:
         later = pipe.restored_later if is_on_scan else []
-        with pipe.function.block(f"if {pipe.test(node.condition, inner)}:"):
+        pipe.expressions.in_scan_filter = is_on_scan
+        test = pipe.test(node.condition, inner)
+        pipe.expressions.in_scan_filter = False
+        with pipe.function.block(f"if {test}:"):
             for line in later:
                 pipe.function.line(line)
             consume(inner)
@@ -325,12 +328,11 @@ def produce_project_set(
 def produce_with(pipe: Pipeline, node: logical.With, scope: Scope, needed: Needed, consume: Consume) -> None:
     """Make each WITH query a function whose rows are computed when a scan asks for them, and kept (`CommonRows`).
 
-    Queries that modify data run to completion: before the body if something reads them, else after it and the last
-    one first, as in PostgreSQL. The order decides which of two changes to one row takes effect.
+    Queries that modify data run to completion, as in PostgreSQL: before the body if its FROM reads them, else when a
+    subquery first reads them, else after the body and the last one first. The order decides which of two changes to one row takes effect.
     """
     function, module = pipe.function, pipe.module
     scope = dict(scope)
-    unread: list[str] = []
     for cte in node.ctes:
         slot, here = pipe.plans.frame_slot(pipe)
         build = partial(_recursive if cte.recursive_step is not None else _common_rows, cte)
@@ -340,11 +342,29 @@ def produce_with(pipe: Pipeline, node: logical.With, scope: Scope, needed: Neede
         function.line(f"{here} = {made}" if arguments else f"if {here} is None: {here} = {made}")
         scope[cte.id] = _new_version(pipe)
         if cte.modifies:
-            complete = f"{here}.all(state)" if module.plain else f"yield from {here}.complete(state)"
-            (function.line if cte.references else unread.append)(complete)
+            pipe.plans.modifying.add(cte.id)
+    joined = _in_from(node.body)
+    for cte in reversed(node.ctes):
+        if cte.id in joined:
+            joined |= _in_from(cte)
+    for cte in node.ctes:
+        if cte.id in joined:  # in their own order, whichever a join reads first
+            _complete(pipe, cte.id)
     pipe.produce(node.body, scope, needed, consume)
-    for complete in reversed(unread):
-        function.line(complete)
+    for cte in reversed(node.ctes):
+        _complete(pipe, cte.id)
+
+
+def _in_from(node: object) -> set[int]:
+    """Return the ids of the WITH queries that are scanned outside of subquery expressions."""
+    return {item.cte for item in walk.walk(node, logical.Expression) if isinstance(item, logical.CteScan)}
+
+
+def _complete(pipe: Pipeline, cte: int) -> None:
+    """Run a WITH query to its end, if it modifies data."""
+    if cte in pipe.plans.modifying:
+        rows = f"{pipe.function.need('frame')}[{pipe.plans.tables[cte]}]"
+        pipe.function.line(f"{rows}.all(state)" if pipe.module.plain else f"yield from {rows}.complete(state)")
 
 
 def _new_version(pipe: Pipeline) -> Binding:
@@ -354,19 +374,12 @@ def _new_version(pipe: Pipeline) -> Binding:
     return Binding(name, False)
 
 
-def _push(pipe: Pipeline, cte: logical.CteDefinition, row: str) -> None:
-    """Hand out a row of a WITH query. The next one is not computed ahead if that would lock it or call a volatile function."""
-    pipe.function.line(f"push({row})")
-    if not cte.modifies and walk.has_effects(cte):
-        pipe.function.tick()
-
-
 def _row_of(plan: logical.Plan, scope: Scope) -> str:
     return f"({''.join([scope[column.id].code + ', ' for column in plan.columns])})"
 
 
 def _common_rows(cte: logical.CteDefinition, pipe: Pipeline, scope: Scope) -> None:
-    pipe.produce(cte.plan, scope, produced(cte.plan), lambda row: _push(pipe, cte, _row_of(cte.plan, row)))
+    pipe.produce(cte.plan, scope, produced(cte.plan), lambda row: pipe.function.push(_row_of(cte.plan, row)))
 
 
 def _recursive(cte: logical.CteDefinition, pipe: Pipeline, scope: Scope) -> None:
@@ -381,7 +394,7 @@ def _recursive(cte: logical.CteDefinition, pipe: Pipeline, scope: Scope) -> None
             function.line(f"row = {_row_of(plan, row)}")
             with function.block(f"if (key := {key_of}(row)) not in seen:") if cte.distinct else nullcontext():
                 function.line("seen.add(key); fresh.append(row)" if cte.distinct else "fresh.append(row)")
-                _push(pipe, cte, "row")  # at once: a LIMIT may end a round that has no end
+                function.push("row")  # at once: a LIMIT may end a round that has no end
 
         function.line("fresh = []")
         with (
@@ -407,6 +420,7 @@ def produce_cte_scan(pipe: Pipeline, node: logical.CteScan, scope: Scope, needed
     found = dict(scope)
     for column, position in zip(node.columns, node.positions, strict=True):
         found[column.id] = Binding(f"{row}[{position}]", True, row, position)
+    _complete(pipe, node.cte)
     rows = f"{pipe.function.need('frame')}[{pipe.plans.tables[node.cte]}]"
     pipe.consume_batches(f"{rows}.{'all' if pipe.module.plain else 'batches'}(state)", row, lambda: consume(found))
 

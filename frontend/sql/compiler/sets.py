@@ -36,7 +36,7 @@ def _rows(pipe: Pipeline, node: logical.SetOperation, scope: Scope) -> None:
             bindings = [inner[identity] for identity in ids]
             row = f"({''.join([binding.code + ', ' for binding in bindings])})"
             if node.operation == "union" and node.all:
-                function.line(f"push({row})")
+                function.push(row)
                 return
             function.line(f"row = {row}")
             key = (
@@ -48,6 +48,7 @@ def _rows(pipe: Pipeline, node: logical.SetOperation, scope: Scope) -> None:
             body()
 
         pipe.produce(plan, scope, ids, consume)
+        function.tick()  # a LIMIT may not need the other side
 
     def _plain(key: str) -> bool:
         return "hash_key" not in key
@@ -62,7 +63,7 @@ def _rows(pipe: Pipeline, node: logical.SetOperation, scope: Scope) -> None:
         def first() -> None:
             with function.block("if key not in seen:"):
                 function.line("seen.add(key)")
-                function.line("push(row)")
+                function.push("row")
 
         with function.grows("seen", "key", pipe.spilled(spilling.spill_set, "seen"), hashed=True):
             side(node.left, first)

@@ -129,6 +129,7 @@ class Function:
         self.lines: list[str] = []
         self.depth = 1
         self.growing: list[str] = []
+        self.has_effects = False  # computing a row locks it or calls a volatile function
         given = [parameter.partition("=")[0] for parameter in parameters]
         self._known = dict(zip(given, given, strict=True))
 
@@ -205,6 +206,23 @@ class Function:
         """Run a line after all lines so far, however they end."""
         self.lines = ["    try:", *["    " + line for line in self.lines], f"    finally: {text}"]
 
+    def push(self, row: str) -> None:
+        """Hand out a row. The next one is not computed ahead if that has effects."""
+        self.line(f"push({row})")
+        if self.has_effects:
+            self.tick()
+
+    def defer_errors(self, condition: str = "out") -> None:
+        """Let the rows that precede a data error come before it: a LIMIT or FETCH may never ask for the bad row."""
+        if self.kind == "rows":
+            self.lines = [
+                "    try:",
+                *["    " + line for line in self.lines],
+                f"    except {self.module.bind(SqlError, 'SqlError')} as error:",
+                f"        if {condition} and error.sqlstate.startswith('2'): yield out",
+                "        raise",
+            ]
+
     def tick(self) -> None:
         """A place where the execution may pause, and where growing collections are accounted for."""
         if self.kind == "plain":
@@ -252,7 +270,7 @@ class Function:
             self.line("return out")
         elif result is not None:
             self.line(f"return {result}")
-        if self.kind == "value" and not any("yield" in line for line in self.lines):
+        if self.kind == "value":
             self.line("yield EMPTY")  # unreachable: makes it a generator
         head = f"def {self.name}({', '.join(self.parameters)}):"
         start = ["out = []", "push = out.append"] if self.rows else []

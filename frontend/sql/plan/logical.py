@@ -589,7 +589,6 @@ class CteDefinition:
     recursive_step: Plan | None = None
     distinct: bool = False  # UNION rather than UNION ALL
     materialized: bool | None = None
-    references: int = 0
     modifies: bool = False  # INSERT/UPDATE/DELETE … RETURNING: runs once, to completion
 
 

@@ -216,7 +216,7 @@ class PresortedWindow(Window):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OneTimeFilter(Plan):
-    """All rows of the input if a condition without columns is TRUE; otherwise the input does not run."""
+    """All rows of the input if a condition on none of its columns is TRUE; otherwise the input does not run."""
 
     input: Plan
     condition: Expression

@@ -24,6 +24,7 @@ from frontend.sql.plan.physical import (
     AccessPath,
     HashLookup,
     NestedLoop,
+    OneTimeFilter,
     OrderedAggregate,
     PresortedSort,
     PresortedWindow,
@@ -336,7 +337,7 @@ class Planner(JoinPlanner):
             values=self.expressions(tuple(values)),
             key_types=tuple(types),
         )
-        return filtered(found, self.expressions(tuple(rest)))
+        return self._guarded(found, conditions, keyed, rest)
 
     def with_path(
         self,
@@ -347,7 +348,29 @@ class Planner(JoinPlanner):
     ) -> logical.Plan:
         rest = [condition for condition in conditions if not any(condition is item for item in answered)]
         found = replace(scan, path=self.expressions(path), repeated=self._repeated(scan))
-        return filtered(found, self.expressions(tuple(rest)))
+        return self._guarded(found, conditions, path.conditions, rest)
+
+    def _guarded(
+        self,
+        lookup: logical.Plan,
+        conditions: Sequence[logical.Expression],
+        keyed: Sequence[logical.Expression],
+        rest: Sequence[logical.Expression],
+    ) -> logical.Plan:
+        """Return a look-up by the conditions `keyed`, filtered by `rest`.
+
+        A look-up computes its keys before any filter. In `o.kind = 'n' AND t.id = o.value::int` that can fail, so the
+        earlier conditions on the outer row are tested before the look-up.
+        """
+        fallible = [place for place, part in enumerate(conditions) if part in keyed and not is_leakproof(part)]
+        guards = [
+            part
+            for part in conditions[: max(fallible, default=0)]
+            if (used := walk.free_columns(part)) and not used & produced(lookup) and not walk.is_volatile(part)
+        ]
+        plan = filtered(lookup, self.expressions(tuple([part for part in rest if part not in guards])))
+        guard = conjunction(self.expressions(tuple(guards)))
+        return plan if guard is None else OneTimeFilter(columns=plan.columns, input=plan, condition=guard)
 
     def _repeated(self, scan: logical.Scan) -> frozenset[int]:
         """The numeric attributes of a large table whose values it is worth to keep (`executor/stored_numbers.py`)."""
@@ -519,6 +542,8 @@ class Planner(JoinPlanner):
         self, source: logical.Plan, keys: Sequence[logical.SortKey], wanted: float | None
     ) -> logical.Plan | None:
         """`source` such that its rows come in the order of `keys` by themselves; None where that is not possible."""
+        if walk.is_volatile(tuple(keys)):
+            return None
         if isinstance(source, logical.Project):
             replacements = {
                 column.id: expression for column, expression in zip(source.columns, source.expressions, strict=True)

@@ -5,12 +5,14 @@ Which of these conditions are needed depends on the order of the joins: `indepen
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 from dataclasses import replace
 from itertools import combinations
 
 from frontend.sql.compiler.expressions import is_plain_equality
-from frontend.sql.plan import logical
+from frontend.sql.plan import logical, walk
+from frontend.sql.planner.leakproof import COMPARISONS
+from frontend.types.registry import hash_key
 from storage.optimizations import ENABLED
 
 CLASS_MAX = 8
@@ -50,6 +52,22 @@ def _columns(part: logical.Expression) -> tuple[logical.ColumnRef, logical.Colum
     ):
         return None
     return first, second
+
+
+def separates_equal_values(condition: object, ids: Container[int]) -> bool:
+    """Check whether a condition may differ for equal values of these columns, as `x::text = '1.0'` does for 1.00."""
+    uses = 0  # other than as the operand of a comparison within their own type
+    for item in walk.walk(condition):
+        if _has_equal_forms(item, ids):
+            uses += 1
+        elif isinstance(item, logical.Call) and item.operator in COMPARISONS:
+            alike = item.arguments[0].type == item.arguments[-1].type
+            uses -= sum([alike and _has_equal_forms(argument, ids) for argument in item.arguments])
+    return uses > 0
+
+
+def _has_equal_forms(node: object, ids: Container[int]) -> bool:
+    return isinstance(node, logical.ColumnRef) and node.id in ids and hash_key(node.type) is not None
 
 
 def implied(parts: Sequence[logical.Expression]) -> list[logical.Expression]:

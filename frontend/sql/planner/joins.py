@@ -25,7 +25,7 @@ from frontend.sql.plan import logical, walk
 from frontend.sql.plan.physical import AccessPath, HashJoin, NestedLoop
 from frontend.sql.plan.walk import conjuncts
 from frontend.sql.planner.access import SEEK_COST, candidates, conjunction, filtered, shapes, stripped
-from frontend.sql.planner.equalities import implied, independent
+from frontend.sql.planner.equalities import implied, independent, separates_equal_values
 from frontend.sql.planner.estimates import Estimates, fixed_columns, reference_to
 from storage.catalog import Catalog
 from storage.optimizations import ENABLED
@@ -197,7 +197,7 @@ class JoinPlanner(Estimates):
         cost_max: float = inf,
     ) -> logical.Plan | None:
         """The relations joined one after the other; None as soon as that costs more than `cost_max`."""
-        everything = frozenset().union(*[produced(relation) for relation in relations])
+        everything = frozenset().union(*[produced(relation) for relation in relations], produced(start or first))
         joined = self._begin(first, start, parts, everything)
         waiting = [relation for relation in relations if relation is not first]
         while waiting:
@@ -471,6 +471,8 @@ class JoinPlanner(Estimates):
             return None  # `_index_loop` has tried
         if any(isinstance(item, _NOT_REPEATED) for item in nodes) or walk.is_volatile((right, tuple(conditions))):
             return None
+        if separates_equal_values(tuple(conditions), produced(right)):
+            return None  # it would split the groups of the right side
         inner = self.for_each_row(right, conditions)
         return None if inner is None else self._loop(kind, left, inner, (), columns)
 

@@ -143,5 +143,7 @@ def up_to_rank(node: logical.Plan, conditions: Sequence[logical.Expression]) -> 
                 continue
             # Without an order all rows have rank 1.
             if name == "row_number" or (name in ("rank", "dense_rank") and node.order_by):
-                return _first_of_window(node, (), bound, counts_peers_once=name == "dense_rank")
+                # The last peer of rank n may be far beyond row n, and looks ahead from there.
+                by_peers = name == "dense_rank" or (name == "rank" and bool(_rows_ahead(node)))
+                return _first_of_window(node, (), bound, counts_peers_once=by_peers)
     return None

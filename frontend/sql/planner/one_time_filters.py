@@ -28,7 +28,7 @@ def _lifted(node: logical.Plan) -> logical.Plan:
     conditions: list[logical.Expression] = []
     for name in _emptying_inputs(node):
         source = getattr(node, name)
-        if isinstance(source, OneTimeFilter):
+        if isinstance(source, OneTimeFilter) and is_one_time(source.condition):
             conditions += walk.conjuncts(source.condition)
             changes: dict[str, Any] = {name: source.input}
             node = replace(node, **changes)

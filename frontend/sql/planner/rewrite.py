@@ -29,6 +29,7 @@ from frontend.sql.plan.walk import conjuncts
 from frontend.sql.planner.access import conjunction, filtered, has_subquery
 from frontend.sql.planner.common_tables import can_be_copied, in_place_of, renumbered
 from frontend.sql.planner.date_comparisons import by_date
+from frontend.sql.planner.equalities import separates_equal_values
 from frontend.sql.planner.leakproof import is_leakproof, stable_operand
 from frontend.sql.planner.negations import inward
 from frontend.sql.planner.subqueries import pulled_up, split, without_match
@@ -542,7 +543,7 @@ def _implied(
             used = references(condition)
             if used & values.keys() and used & other and used <= other | values.keys():
                 implied = walk.substitute(condition, values)
-                if not any(implied == item for item in known):
+                if implied not in known and not separates_equal_values(condition, values):
                     found.append(implied)
     return found
 
@@ -574,7 +575,13 @@ def _below(plan: logical.Plan) -> Iterator[logical.Plan]:
 
 
 def _push_set_operation(plan: logical.SetOperation, conditions: list[logical.Expression]) -> logical.Plan:
-    down, above = split(conditions, lambda item: _movable(item) and not has_subquery(item))
+    def may_pass(condition: logical.Expression) -> bool:
+        # The condition must neither fail for the rows that EXCEPT removes, nor keep them from meeting their equals.
+        if plan.operation == "except":
+            return is_leakproof(condition) and not separates_equal_values(condition, produced(plan))
+        return not has_subquery(condition)
+
+    down, above = split(conditions, lambda item: _movable(item) and may_pass(item))
 
     def side(source: logical.Plan) -> logical.Plan:
         replacements: dict[int, logical.Expression] = {

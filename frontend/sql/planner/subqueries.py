@@ -122,9 +122,11 @@ def _opened(source: logical.Plan, plan: logical.Plan) -> tuple[logical.Plan, lis
     outer = produced(source)
     if not references(plan) & outer:
         return plan, []
+    if walk.has_effects(plan):
+        return None  # it has to run for each outer row
     if isinstance(plan, logical.Project):
         inner = _opened(source, plan.input)
-        if inner is None or references(plan.expressions) & outer or walk.is_volatile(plan.expressions):
+        if inner is None or references(plan.expressions) & outer:
             return None
         right, conditions = inner
         have = produced(plan)
@@ -148,7 +150,7 @@ def _opened(source: logical.Plan, plan: logical.Plan) -> tuple[logical.Plan, lis
         )
     if isinstance(plan, logical.Filter):
         down, correlated = split(conjuncts(plan.condition), lambda item: not references(item) & outer)
-        if any(has_subquery(item) or walk.is_volatile(item) for item in correlated):
+        if any(has_subquery(item) for item in correlated):
             return None
         inner = _opened(source, plan.input)
         if inner is None:
