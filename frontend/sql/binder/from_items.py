@@ -12,6 +12,7 @@ from functools import lru_cache
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.coercion import coerce, common_type, to_boolean
 from frontend.sql.binder.expressions import bind
+from frontend.sql.binder.locking import with_locking
 from frontend.sql.binder.operations import make_operator
 from frontend.sql.binder.scopes import (
     JoinSource,
@@ -216,9 +217,9 @@ def _bind_view(
     binding.use_relation(view.oid, view.version)
     binding.check_unrestricted(view)
     rights = binding.require(view, "r", query)
-    start = len(binding.rights)
+    select = parse_view(view.query)
     with binding.inside_view(view.name, view):
-        plan = bind_query(binding, parse_view(view.query), None).finish()
+        plan = bind_query(binding, with_locking(query, select, alias), None).finish()
     live = [column for column in view.columns if not column.dropped]
     plan = _as_declared(query, plan, live)
     if has_option(view, "security_barrier"):
@@ -226,7 +227,7 @@ def _bind_view(
         plan = logical.Filter(columns=plan.columns, input=plan, condition=nothing, security=True)
     source = PlanSource(query, alias, plan, view.oid)
     source.rights = rights
-    source.rights_below = tuple(binding.rights[start:])
+    source.keeps_locks = bool(select.locking)
     columns = [
         ScopeColumn(column.name, column.type, column.typmod, None, declared.number, reference(column), rights)
         for column, declared in zip(plan.columns, live, strict=True)
@@ -259,11 +260,13 @@ def _bind_subquery(query: Query, item: syntax.SubqueryItem) -> Bound:
     query.lateral_active = before or item.lateral
     try:
         with query.clause("sub-SELECT in FROM"):
-            plan = bind_query(query.binding, item.query, query).finish()
+            select = with_locking(query, item.query, None if item.alias is None else item.alias.name)
+            plan = bind_query(query.binding, select, query).finish()
     finally:
         query.lateral_active = before
     alias = item.alias.name if item.alias is not None else "unnamed_subquery"
     source = PlanSource(query, alias, plan)
+    source.keeps_locks = bool(item.query.locking)
     columns = [
         ScopeColumn(column.name, column.type, column.typmod, expression=reference(column)) for column in plan.columns
     ]

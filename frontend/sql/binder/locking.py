@@ -6,13 +6,15 @@ second to commit is refused (40001).
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import msgspec
 
 from frontend.errors import SqlError
 from frontend.sql.binder.scopes import JoinSource, NamespaceItem, PlanSource, Source, TableSource
-from frontend.sql.binder.statement import Query
+from frontend.sql.binder.statement import Query, reference
 from frontend.sql.parser import syntax
-from frontend.sql.plan import logical
+from frontend.sql.plan import logical, walk
 from storage.catalog import MaterializedView
 
 Locks = tuple[logical.RowLock, ...]
@@ -22,26 +24,31 @@ _WAITS = ("block", "skip locked", "nowait")
 """Where several clauses name a relation, the strongest lock counts, and the least patient way to wait."""
 
 
-def push_locking(query: Query, node: syntax.Select) -> list[syntax.FromItem]:
-    """FROM's items, with the locking clauses handed down into the subqueries that they name (or all)."""
-    return [_pushed(item, node.locking) for item in node.from_]
-
-
-def _pushed(item: syntax.FromItem, clauses: list[syntax.Locking]) -> syntax.FromItem:
-    if isinstance(item, syntax.JoinItem):
-        return msgspec.structs.replace(item, left=_pushed(item.left, clauses), right=_pushed(item.right, clauses))
-    if not isinstance(item, syntax.SubqueryItem) or item.query.operation or item.query.values is not None:
-        return item
-    alias = item.alias.name if item.alias is not None else None
+def with_locking(query: Query, select: syntax.Select, alias: str | None) -> syntax.Select:
+    """Return a subquery or view in FROM with the locking clauses of `query` that name it, or name nothing."""
     down = [
         syntax.Locking(strength=clause.strength, wait=clause.wait, position=clause.position)
-        for clause in clauses
+        for clause in query.locking
         if not clause.relations or any(relation.name == alias for relation in clause.relations)
     ]
-    if not down:
-        return item
-    inner = msgspec.structs.replace(item.query, locking=[*item.query.locking, *down])
-    return msgspec.structs.replace(item, query=inner)
+    if not down or select.operation or select.values is not None:
+        return select
+    return msgspec.structs.replace(select, locking=[*select.locking, *down])
+
+
+def _lifted(plan: logical.Plan) -> tuple[logical.Plan, Locks]:
+    """Take the locks out of a subquery that only filters, joins and projects, and make it return the row keys.
+
+    As in PostgreSQL, only the rows that contribute to the outer query's result are locked then.
+    """
+    if isinstance(plan, logical.LockRows) and not isinstance(plan.input, logical.Sort):
+        return plan.input, plan.targets
+    if not isinstance(plan, logical.Project) or walk.is_volatile(plan.expressions):
+        return plan, ()
+    source, locks = _lifted(plan.input)
+    keys = [column for column in source.columns if any(column.id == lock.id for lock in locks)]
+    expressions = (*plan.expressions, *map(reference, keys))
+    return replace(plan, columns=(*plan.columns, *keys), input=source, expressions=expressions), locks
 
 
 def bind_locking(query: Query, node: syntax.Select) -> Locks:
@@ -49,42 +56,38 @@ def bind_locking(query: Query, node: syntax.Select) -> Locks:
     found: dict[int, logical.RowLock] = {}
     for clause in node.locking:
         name = f"FOR {clause.strength.upper()}"
-        position = clause.position or None
         _check_shape(query, node, name)
-        items = [item for item in query.namespace if item.source is not None]
+        sources: list[Source | None] = [*query.sources]
         if clause.relations:
-            items = [_named(query, items, relation, name) for relation in clause.relations]
-        for item in items:
-            source = item.source
-            _require_update(source)
-            if not isinstance(source, TableSource):
-                continue
-            if isinstance(source.table, MaterializedView):
-                raise SqlError("42809", f'cannot lock rows in materialized view "{source.table.name}"')
-            if source.nullable:
-                raise SqlError(
-                    "0A000", f"{name} cannot be applied to the nullable side of an outer join", position=position
+            items = [item for item in query.namespace if item.source is not None]
+            sources = [_named(query, items, relation, name).source for relation in clause.relations]
+        for source in filter(None, sources):
+            locks = _locks_of(source, clause)
+            if locks and source.nullable:
+                raise SqlError("0A000", f"{name} cannot be applied to the nullable side of an outer join")
+            for lock in locks:
+                known = found.get(lock.id, lock)
+                found[lock.id] = lock._replace(
+                    strength=max(lock.strength, known.strength, key=_STRENGTHS.index),
+                    wait=max(lock.wait, known.wait, key=_WAITS.index),
                 )
-            identifier = source.use(logical.ROW_KEY).id
-            known = found.get(identifier)
-            strength: str = clause.strength
-            wait: str = clause.wait
-            if known is not None:
-                strength = max(strength, known.strength, key=_STRENGTHS.index)
-                wait = max(wait, known.wait, key=_WAITS.index)
-            found[identifier] = logical.RowLock(identifier, strength, wait, source.table.name)
     if found:
         query.binding.writes = True
     return tuple(found.values())
 
 
-def _require_update(source: Source | None) -> None:
-    """Locking a row is for who may update it; through a view, also for the view's owner."""
-    if source is not None and source.rights is not None:
+def _locks_of(source: Source, clause: syntax.Locking) -> Locks:
+    """Return what a clause locks of one item of FROM at this query level. Locking requires the UPDATE privilege."""
+    if source.rights is not None:
         source.rights.letters.add("w")
-        if isinstance(source, PlanSource):
-            for below in source.rights_below:
-                below.letters.add("w")
+    if isinstance(source, PlanSource) and not source.keeps_locks:
+        source.plan, locks = _lifted(source.plan)
+        return locks
+    if not isinstance(source, TableSource):
+        return ()
+    if isinstance(source.table, MaterializedView):
+        raise SqlError("42809", f'cannot lock rows in materialized view "{source.table.name}"')
+    return (logical.RowLock(source.use(logical.ROW_KEY).id, clause.strength, clause.wait, source.table.name),)
 
 
 def _check_shape(query: Query, node: syntax.Select, name: str) -> None:

@@ -27,7 +27,7 @@ from frontend.sql.binder.common_tables import bind_with, wrap_with
 from frontend.sql.binder.expressions import INT4_MAX, bind, bind_elements, signed_constant
 from frontend.sql.binder.from_items import bind_from, join_sources
 from frontend.sql.binder.grouping_sets import bind_group_by
-from frontend.sql.binder.locking import bind_locking, push_locking
+from frontend.sql.binder.locking import bind_locking
 from frontend.sql.binder.operations import require_equality
 from frontend.sql.binder.scopes import Source
 from frontend.sql.binder.sorting import make_sort_key
@@ -37,7 +37,7 @@ from frontend.sql.binder.windows import bind_window_clause
 from frontend.sql.parser import syntax
 from frontend.sql.plan import logical
 from frontend.sql.plan.equivalence import equivalent
-from frontend.sql.plan.walk import SUBQUERIES, free_columns, rewrite, walk
+from frontend.sql.plan.walk import SUBQUERIES, is_volatile, free_columns, rewrite, walk
 from frontend.types import oids
 from frontend.types.integers import saturating_int
 
@@ -147,8 +147,8 @@ class SelectBody(Body):
     def __init__(self, query: Query, node: syntax.Select) -> None:
         super().__init__(query, node)
         binding = query.binding
-        items = push_locking(query, node) if node.locking else node.from_
-        self.sources: list[Source] = bind_from(query, items)
+        query.locking = node.locking
+        self.sources: list[Source] = bind_from(query, node.from_)
         if node.windows:
             bind_window_clause(query, node.windows)
         self.targets = bind_targets(query, node.targets)
@@ -349,13 +349,20 @@ class SelectBody(Body):
             )
         return plan
 
+    def _limited_output(self, plan: logical.Plan) -> logical.Plan:
+        """Compute the select list after LIMIT, unless the rows that OFFSET skips have volatile calls to make."""
+        is_plain_offset = self.offset is not None and not (self.locks or self.node.with_ties)
+        if is_plain_offset and is_volatile(tuple([target.expression for target in self.targets])):
+            return self._limited(self._project(plan))
+        return self._project(self._limited(plan))
+
     def _ordered(self, plan: logical.Plan) -> logical.Plan:
         if not self.order_by:
-            return self._project(self._limited(plan))
+            return self._limited_output(plan)
         keys = _unique_keys([item.key for item in self.order_by])
         if all(_is_repeatable(key.expression) for key in keys):
             plan = logical.Sort(columns=plan.columns, input=plan, keys=keys)
-            return self._project(self._limited(plan))
+            return self._limited_output(plan)
         return self._with_extra_keys(plan, [item.key for item in self.order_by], None)
 
     def _ordered_distinct(self, plan: logical.Plan) -> logical.Plan:

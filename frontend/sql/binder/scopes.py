@@ -200,18 +200,29 @@ class VirtualSource(Source):
 class PlanSource(Source):
     """A subquery, view, function or WITH query: all its columns are made from the start.
 
-    `rights_below`: of a view, what it does with the relations that it reads.
+    `keeps_locks`: the query has a locking clause of its own, so its rows are locked inside it.
     """
 
     def __init__(self, query: Query, alias: str, plan: logical.Plan, relation_oid: int = 0) -> None:
         super().__init__(query, alias)
         self.plan = plan
         self.relation_oid = relation_oid
-        self.rights_below: tuple[RequiredRights, ...] = ()
+        self.keeps_locks = False
+        self._presence: logical.Column | None = None
         binding = query.binding
         for place, column in enumerate(plan.columns):
             binding.owners[column.id] = query
             binding.provenance[column.id] = (self, place + 1)
+
+    def presence(self) -> logical.Column:
+        """Return an extra column that is NULL only where an outer join found no row."""
+        if self._presence is None:
+            self._presence = self.query.column("*", oids.BOOL)
+            columns = (*self.plan.columns, self._presence)
+            values = (*map(reference, self.plan.columns), logical.Constant(type=oids.BOOL, value=True))
+            self.plan = logical.Project(columns=columns, input=self.plan, expressions=values)
+            self.query.binding.provenance[self._presence.id] = (self, len(columns))
+        return self._presence
 
     def column_name(self, attribute: int) -> str:
         return self.plan.columns[attribute - 1].name
@@ -493,10 +504,7 @@ def item_column(item: NamespaceItem, name: str, position: int) -> logical.Expres
 
 
 def whole_row(query: Query, item: NamespaceItem, position: int) -> logical.Expression:
-    """A reference to the row as one value; NULL where an outer join found no row.
-
-    For a subquery or function on the nullable side, a row whose columns are all NULL is taken for a missing one.
-    """
+    """A reference to the row as one value; NULL where an outer join found no row."""
     if item.scalar:
         return item.columns[0].reference(position)
     source = item.source
@@ -517,7 +525,9 @@ def whole_row(query: Query, item: NamespaceItem, position: int) -> logical.Expre
     missing: logical.Expression
     if isinstance(source, TableSource):
         missing = logical.NullTest(type=oids.BOOL, operand=reference(source.use(logical.TABLEOID)), negated=False)
-    else:
+    elif isinstance(source, PlanSource):
+        missing = logical.NullTest(type=oids.BOOL, operand=reference(source.presence()), negated=False)
+    else:  # no row of a virtual relation is all NULL
         missing = logical.NullTest(type=oids.BOOL, operand=row, negated=False, row=True)
     return logical.CaseExpression(
         type=row_type,

@@ -309,6 +309,7 @@ class Query:
         lateral_active: inside a LATERAL item (or a join condition), where `lateral_only` items are visible.
         aggregates: the aggregates that belong to this level, with the column each becomes.
         sources: the things in FROM, for locking clauses and whole rows.
+        locking: the level's FOR UPDATE clauses and their kin, which subqueries and views in FROM inherit.
         allow_default: DEFAULT may stand here (VALUES of INSERT, SET).
     """
 
@@ -318,6 +319,7 @@ class Query:
         self.depth: int = 0 if parent is None else parent.depth + 1
         self.namespace: list[NamespaceItem] = []
         self.sources: list[Source] = []
+        self.locking: Sequence[syntax.Locking] = ()
         self.common_tables: dict[str, CommonTableEntry] = {}
         self.kind = "SELECT"
         self.lateral_active = False

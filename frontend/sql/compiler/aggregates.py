@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, nullcontext
+from dataclasses import replace
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -67,17 +68,17 @@ class _Call:
             return instantiate(self.pipe.function, self.inline[0], self.implementation.names, [])
         return self.creation()
 
-    def step(self, state: str, scope: Scope) -> None:
-        """Code that takes in the current row."""
+    def step(self, state: str, scope: Scope, loop: str = "") -> None:
+        """Code that takes in the current row. `loop`: header of a loop over its groups, one for each grouping set."""
         pipe, call = self.pipe, self.call
         function = pipe.function
         if call.filter is not None:
             with function.block(f"if {pipe.test(call.filter, scope)}:"):
-                self._take(state, scope)
+                self._take(state, scope, loop)
         else:
-            self._take(state, scope)
+            self._take(state, scope, loop)
 
-    def _take(self, state: str, scope: Scope) -> None:
+    def _take(self, state: str, scope: Scope, loop: str) -> None:
         pipe, function = self.pipe, self.pipe.function
         codes: list[str] = []
         tests: list[str] = []
@@ -93,10 +94,10 @@ class _Call:
             if binding.nullable and self.implementation.skips_null and not self.hypothetical:
                 tests.append(f"{code} is not None")
             codes.append(code)
-        if tests:
-            with function.block(f"if {' and '.join(dict.fromkeys(tests))}:"):
-                self._add(state, codes, scope)
-        else:
+        with (
+            function.block(f"if {' and '.join(dict.fromkeys(tests))}:") if tests else nullcontext(),
+            function.block(loop) if loop else nullcontext(),
+        ):
             self._add(state, codes, scope)
 
     def _add(self, state: str, codes: list[str], scope: Scope) -> None:
@@ -112,7 +113,18 @@ class _Call:
         arguments = f"({''.join([code + ', ' for code in codes])})"
         key = "None"
         if call.order_by:
-            key, _ = sort_key_code(pipe, call.order_by, scope, nullable=self.hypothetical)
+            # A volatile sort key that is also an argument has been evaluated already.
+            held: Scope = {("case", slot): Binding(code) for slot, code in enumerate(codes)}
+            keys = [
+                replace(
+                    item,
+                    expression=logical.CaseValue(type=item.expression.type, slot=call.arguments.index(item.expression)),
+                )
+                if item.expression in call.arguments and walk.is_volatile(item)
+                else item
+                for item in call.order_by
+            ]
+            key, _ = sort_key_code(pipe, tuple(keys), {**scope, **held}, nullable=self.hypothetical)
         if call.distinct:
             identity = row_key_code(
                 pipe, [(code, argument.type, True) for code, argument in zip(codes, call.arguments, strict=True)]
@@ -335,10 +347,10 @@ def _grouped(
         groups = _find_groups(pipe, node, sets, keys, initial)
         if not calls:
             return
-        with function.block(f"for {group} in ({', '.join(groups)},):") if len(sets) > 1 else nullcontext():
-            for place, (_, call) in enumerate(calls, key_count):
-                call.step(f"{group}[{place}]", inner)
-            pipe.expressions.known.clear()
+        loop = f"for {group} in ({', '.join(groups)},):" if len(sets) > 1 else ""
+        for place, (_, call) in enumerate(calls, key_count):
+            call.step(f"{group}[{place}]", inner, loop)
+        pipe.expressions.known.clear()
 
     has_objects = any(call.inline is None for _, call in calls)
     spill_groups = grouping.spill_groups if has_objects else spilling.spill_table

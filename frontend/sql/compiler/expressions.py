@@ -632,7 +632,13 @@ class Expressions:
     def _quantified(self, expression: logical.Quantified, scope: Scope) -> Binding:
         operand_code, operand = self._kept(self.value(expression.operand, scope))
         array = self.value(expression.array, scope)
-        if not expression.all and is_plain_equality(expression.comparison) and self._is_fixed(expression.array):
+        may_skip = not walk.is_volatile(expression.operand)  # as the test of an empty set does
+        if (
+            may_skip
+            and not expression.all
+            and is_plain_equality(expression.comparison)
+            and self._is_fixed(expression.array)
+        ):
             code = self._membership(
                 expression.comparison, f"{self.module.bind(values.flattened, 'flattened')}({array.code})", ""
             )

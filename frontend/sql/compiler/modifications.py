@@ -50,6 +50,11 @@ def _count(pipe: Pipeline, node: Any) -> bool:
     return pipe.function.name == "run"
 
 
+def _by_column(assignments: Sequence[tuple[int, logical.Expression]]) -> list[tuple[int, logical.Expression]]:
+    """Return SET's assignments in the order in which PostgreSQL evaluates them."""
+    return sorted(assignments, key=lambda assignment: assignment[0])
+
+
 def _returned(pipe: Pipeline, node: Any, scope: Scope, row: str, consume: Consume) -> None:
     """RETURNING: the expressions over the row as it was written."""
     never = {*node.target.not_null, *node.target.table.row_key}
@@ -251,7 +256,7 @@ def _insert_or_else(
             with function.block(f"if {condition}:"):
                 _check_policies(pipe, node.target, conflict.existing_policies, scope, old, conflict.existing_ids)
                 function.line(f"{new} = {old}.copy()")
-                for number, expression in conflict.assignments:
+                for number, expression in _by_column(conflict.assignments):
                     function.line(f"{new}[{number - 1}] = {pipe.code(expression, inner)}")
                 _check_policies(pipe, node.target, conflict.updated_policies, scope, new, node.target.row_ids)
                 update = module.bind(writer.updater(changed), "update")
@@ -296,7 +301,7 @@ def produce_update(pipe: Pipeline, node: logical.Update, scope: Scope, needed: N
 
     def store(inner: Scope) -> None:
         function.line(f"{new} = {old}.copy()")
-        for number, expression in node.assignments:
+        for number, expression in _by_column(node.assignments):
             function.line(f"{new}[{number - 1}] = {pipe.code(expression, inner)}")
         _check_policies(pipe, node.target, node.target.policies, scope, new, node.target.row_ids)
         stored = f"{update}({transaction}, {key}, {old}, {new}, {context})"
@@ -450,7 +455,7 @@ class _MergeActions:
                 function.line(f"{name} = {pipe.code(record, scope)}")
                 scope[column.id] = Binding(name, True)
             function.line(f"{new} = {old}.copy()")
-            for number, expression in action.assignments:
+            for number, expression in _by_column(action.assignments):
                 function.line(f"{new}[{number - 1}] = {pipe.code(expression, scope)}")
             _check_policies(pipe, self.target, action.policies, self.scope, new, ids)
             changed = frozenset([number for number, _ in action.assignments])

@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
-from frontend.sql.compiler.expressions import Expressions
+from frontend.sql.compiler.expressions import Expressions, is_atom
 from frontend.sql.compiler.source import Binding, Function, FunctionKind, Module, Scope
 from frontend.sql.executor import operators, spilling
 from frontend.sql.plan import logical, walk
@@ -74,6 +74,15 @@ class Pipeline:
 
     def value(self, expression: logical.Expression, scope: Scope) -> Binding:
         return self.expressions.value(expression, scope)
+
+    def stored(self, expression: logical.Expression, scope: Scope) -> Binding:
+        """Return the value, in a local where it is worth computing once."""
+        binding = self.value(expression, scope)
+        if binding.base or is_atom(binding.code):
+            return binding
+        name = self.module.fresh("x")
+        self.function.line(f"{name} = {binding.code}")
+        return Binding(name, binding.nullable)
 
     def code(self, expression: logical.Expression, scope: Scope) -> str:
         return self.expressions.code(expression, scope)

@@ -74,23 +74,11 @@ def produce_project(pipe: Pipeline, node: logical.Project, scope: Scope, needed:
     def computed(inner: Scope) -> None:
         found = {identity: binding for identity, binding in inner.items() if identity not in mine}
         for column, expression in wanted:
-            found[column.id] = _stored(pipe, expression, inner)
+            found[column.id] = pipe.stored(expression, inner)
         consume(found)
 
     mine = produced(node.input)
     pipe.produce(node.input, scope, references(tuple([expression for _, expression in wanted])), computed)
-
-
-def _stored(pipe: Pipeline, expression: logical.Expression, scope: Scope) -> Binding:
-    """The value, in a local where it is worth computing once."""
-    from frontend.sql.compiler.expressions import is_atom
-
-    binding = pipe.value(expression, scope)
-    if binding.base or is_atom(binding.code):
-        return binding
-    name = pipe.module.fresh("x")
-    pipe.function.line(f"{name} = {binding.code}")
-    return Binding(name, binding.nullable)
 
 
 def produce_one_row(pipe: Pipeline, node: logical.OneRow, scope: Scope, needed: Needed, consume: Consume) -> None:
@@ -112,7 +100,7 @@ def produce_values(pipe: Pipeline, node: logical.Values, scope: Scope, needed: N
     if len(node.rows) == 1:
         found = dict(scope)
         for place, column in wanted:
-            found[column.id] = _stored(pipe, node.rows[0][place], scope)
+            found[column.id] = pipe.stored(node.rows[0][place], scope)
         consume(found)
         return
     row = module.fresh("r")
@@ -162,7 +150,7 @@ def _produce_repeated(
     with pipe.function.loop(row, "state.parameters"):
         found = dict(scope)
         for column, expression in computed:
-            found[column.id] = _stored(pipe, expression, {**scope, **given})
+            found[column.id] = pipe.stored(expression, {**scope, **given})
         consume(found)
 
 
@@ -306,7 +294,7 @@ def produce_project_set(
                     rows = f"{module.bind(map, 'map')}({module.bind(record_class(types, names), 'record')}, {rows})"
                 sets.append((column.id, rows))
             elif column.id in needed:
-                found[column.id] = _stored(pipe, expression, inner)
+                found[column.id] = pipe.stored(expression, inner)
         row = module.fresh("r")
         if len(sets) == 1:
             found[sets[0][0]] = Binding(row, True)

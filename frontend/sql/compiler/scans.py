@@ -201,12 +201,12 @@ def _either(reader: _Reader, path: AccessPath, scope: Scope) -> None:
     with function.grows(keys.found, keys.key, spill, hashed=True):
         for arm in path.arms:
             _along(keys, arm, scope)
-        with function.loop(reader.key, keys.found):
-            if reader.with_row:
-                function.line(f"{value} = {reader.reads}.get({reader.key})")
-                function.line(f"if {value} is None: continue")
-                reader.decode_value(value)
-            reader.emit(scope)
+    with function.loop(reader.key, keys.found):  # outside of `grows`: a spill would empty it meanwhile
+        if reader.with_row:
+            function.line(f"{value} = {reader.reads}.get({reader.key})")
+            function.line(f"if {value} is None: continue")
+            reader.decode_value(value)
+        reader.emit(scope)
 
 
 def _search(reader: _Reader, path: AccessPath, scope: Scope) -> None:

@@ -18,19 +18,21 @@ def produce_set_operation(
     """Rows of both sides, counted or marked by key."""
     row = pipe.module.fresh("r")
     pipe.row_goal = None
-    call = pipe.rows_function("set_", node, scope, lambda inner_pipe, inner: _rows(inner_pipe, node, inner))
+    is_appended = node.operation == "union" and node.all  # otherwise all columns are compared
+    wanted = [place for place, column in enumerate(node.columns) if column.id in needed or not is_appended]
+    call = pipe.rows_function("set_", node, scope, lambda inner_pipe, inner: _rows(inner_pipe, node, wanted, inner))
     found = dict(scope)
-    for place, column in enumerate(node.columns):
-        found[column.id] = Binding(f"{row}[{place}]", True, row, place)
+    for at, place in enumerate(wanted):
+        found[node.columns[place].id] = Binding(f"{row}[{at}]", True, row, at)
 
     pipe.consume_batches(call, row, lambda: consume(found))
 
 
-def _rows(pipe: Pipeline, node: logical.SetOperation, scope: Scope) -> None:
+def _rows(pipe: Pipeline, node: logical.SetOperation, wanted: list[int], scope: Scope) -> None:
     function, module = pipe.function, pipe.module
 
     def side(plan: logical.Plan, body: Any) -> None:
-        ids = [column.id for column in plan.columns]
+        ids = [plan.columns[place].id for place in wanted]
 
         def consume(inner: Scope) -> None:
             bindings = [inner[identity] for identity in ids]

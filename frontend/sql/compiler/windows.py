@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from functools import partial
 from operator import itemgetter
 from typing import Any
@@ -16,7 +17,7 @@ from frontend.sql.executor import windows
 from frontend.sql.executor.sorting import SortOrder, spill_sorted
 from frontend.sql.executor.spilling import spill_rows
 from frontend.sql.executor.window_plans import FrameSpecification, WindowCallPlan, WindowPlan
-from frontend.sql.plan import logical
+from frontend.sql.plan import logical, walk
 from frontend.types import oids
 from frontend.types.registry import sort_key
 
@@ -27,6 +28,7 @@ def produce_window(pipe: Pipeline, node: logical.Window, scope: Scope, needed: N
     input_ids = produced(node.input)
     wanted = needed & input_ids
     calls = list(zip(node.columns[len(node.columns) - len(node.calls) :], node.calls, strict=True))
+    calls = [(column, call) for column, call in calls if column.id in needed or walk.is_volatile(call)]
     arguments: list[logical.Expression] = []
     plans: list[WindowCallPlan] = []
 
@@ -50,12 +52,16 @@ def produce_window(pipe: Pipeline, node: logical.Window, scope: Scope, needed: N
             parts = [(pipe.value(item, inner), item.type) for item in node.partition_by]
             partition = row_key_code(pipe, [(binding.code, kind, binding.nullable) for binding, kind in parts])
         order = "None"
-        if node.order_by:
+        if ranged:  # its value is needed twice
+            inner = {**inner, ("case", 0): pipe.stored(node.order_by[0].expression, inner)}
+            held = replace(node.order_by[0], expression=logical.CaseValue(type=node.order_by[0].expression.type))
+            order, window_order.reverse = sort_key_code(pipe, (held,), inner)
+        elif node.order_by:
             order, window_order.reverse = sort_key_code(pipe, node.order_by, inner)
         payload, places, _ = pipe.pack(inner, wanted)
         layout.update(places)
         taken = "".join([pipe.code(item, inner) + ", " for item in arguments])
-        value = pipe.code(node.order_by[0].expression, inner) if ranged else "None"
+        value = inner["case", 0].code if ranged else "None"
         function.line(f"{rows}.append(({partition}, {order}, {payload}, ({taken}), {value}))")
 
     used = wanted | references(node.partition_by) | references(node.order_by) | references(tuple(arguments))

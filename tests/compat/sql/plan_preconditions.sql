@@ -58,6 +58,12 @@ select id from a where id=1 union all select nextval('s') from a limit 1;
 select currval('s');
 select a.id, z.* from a left join lateral (select nextval('s') from generate_series(a.id,10)) z on true limit 1;
 select a.id, z.* from a left join lateral (select nextval('s') from generate_series(a.id,2)) z on true;
+select nextval('s') from a order by id offset 1 limit 1;
+select nextval('s') = any('{}') from a;
+select sum(nextval('s')) from a group by rollup(id) order by 1;
+select array_agg(distinct nextval('s') order by nextval('s')) from a;
+select count(*) over (order by nextval('s') range 1 preceding) from a;
+update big set x=nextval('s'), v=currval('s') where id=1 returning v, x;
 begin;
 declare numbers cursor for select nextval('s') from generate_series(1,100);
 fetch 2 from numbers;
@@ -68,6 +74,8 @@ rollback;
 select 1/(3-k) from generate_series(1,5) k union all select 0 limit 1;
 select 1/(3-k) from generate_series(1,5) k union all select 0 limit 3;
 with c as materialized (select 1/(3-k) q from generate_series(1,5) k) select (select q from c limit 1), (select q from c limit 1 offset 1);
+select count(*) from (select 1/(id-id) from a union all select 1) z;
+select count(*) from (select id, sum(1/(id-id)) over () from a) z;
 begin;
 declare quotients cursor for select 1/(3-k) from generate_series(1,5) k;
 fetch 2 from quotients;
@@ -91,6 +99,19 @@ insert into link values (1,'n','2'),(2,'s','abc');
 select id, (select v from big where link.kind='n' and big.id=link.v::int) from link order by 1;
 select id, (select count(*) from big where link.v ~ '^\d+$' and big.v=link.v::int) from link order by 1;
 select id, z.* from link left join lateral (select v from big where link.kind='n' and big.id=link.v::int limit 1) z on true order by 1;
+
+-- A row of NULLs is not a missing row.
+select z::text, count(z) over (), to_json(z) from a left join (select v from a where id=1) z on a.id=1 order by a.id;
+with c as (select null::int x) select c::text, count(*) from a left join c on a.id=1 group by c order by 1;
+
+-- The keys that an OR has collected are read to the end, also if they go beyond work_mem just then.
+create table wide(id text primary key, k int unique);
+insert into wide select lpad(i::text,200), i from generate_series(1,1500) i;
+analyze wide;
+set work_mem='64kB';
+set hash_mem_multiplier=1;
+select count(k) from wide where id = any(array(select lpad(i::text,200) from generate_series(1,770) i)) or k=1400;
+reset work_mem;
 
 -- A literal that looks like generated code.
 create view word as select (select 'yield'::text) from generate_series(1,2);
@@ -161,3 +182,32 @@ with u as (update a set v=300 returning *) update a set v=400 where id=2 returni
 select * from a order by 1;
 with u as (update a set v=500 returning *), unread as (select * from u) update a set v=600 where id=2;
 select * from a order by 1;
+
+-- FOR UPDATE reaches the tables of a view, with all that follows: its restrictions, READ ONLY, UPDATE policies.
+create view plain as select * from a where exists (select from big);
+create view counted as select count(*) from a;
+create view united as select id from a union all select id from empty;
+create view outer_joined as select a.id from a left join empty using (id);
+select * from counted for update;
+select * from united order by 1 for update;
+select * from outer_joined for update;
+select * from empty left join plain using (id) for update;
+select * from empty left join (select * from a) z using (id) for share;
+select * from empty left join plain using (id) for update of empty;
+select p::text, * from plain p, (select 1) one, generate_series(1,1) order by id for update;
+begin read only;
+select * from plain for update;
+rollback;
+create role preconditions_locker;
+grant usage on schema plan_preconditions to preconditions_locker;
+alter view plain set (security_invoker);
+grant select, update on plain, a to preconditions_locker;
+grant select on big to preconditions_locker;
+alter table a enable row level security;
+create policy reading on a for select using (true);
+create policy writing on a for update using (id=2);
+set role preconditions_locker;
+select id from plain order by id for update;
+reset role;
+drop owned by preconditions_locker;
+drop role preconditions_locker;
