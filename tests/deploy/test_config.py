@@ -53,6 +53,7 @@ WRONG_VALUES = {
     "pg_port": 65536,
     "pg_port_shared": "perhaps",
     "idle_exit_seconds": -1,
+    "check_plans": "often",
     "pg_socket_directory": 7,
     "http_host": 7,
     "http_port": -1,
