@@ -143,10 +143,12 @@ class Runner:
         rows: list[Any] = []
         for batch in planned.compiled.run(state):
             rows += batch
-            if perf_counter() > measure_at and self.session.replies.away is None:  # a forked worker has time
-                if not cpu_end:
-                    cpu_end = thread_time() + BRIEF_SECONDS
-                elif thread_time() > cpu_end:
+            if perf_counter() > measure_at:
+                cpu_now = thread_time()
+                cpu_end = cpu_end or cpu_now + BRIEF_SECONDS
+                # A forked worker has time, and must not start again. The statement can be forked after any call, so
+                # there is none between this test and the raise.
+                if cpu_now > cpu_end and self.session.replies.away is None:
                     planned.tries -= 1
                     raise Overlong
         return rows

@@ -136,6 +136,20 @@ def test_only_cpu_time_makes_a_statement_long(uses_cpu: bool) -> None:
     assert planned.tries == TRIES - uses_cpu
 
 
+def test_a_statement_that_is_forked_while_it_reads_the_clock_goes_on(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A worker that started the statement again would return to the event loop, and run other sessions' tasks."""
+    runner, planned, readings = Mock(), Mock(), iter([(0.0, None), (1.0, Mock())])
+
+    def clock() -> float:
+        seconds, runner.session.replies.away = next(readings)
+        return seconds
+
+    monkeypatch.setattr("frontend.session.runner.UNMEASURED_SECONDS", -1.0)
+    monkeypatch.setattr("frontend.session.runner.thread_time", clock)
+    runner.session.replies.away, planned.compiled.run.return_value = None, [[1], [2]]
+    assert Runner.briefly(runner, planned, Mock()) == [1, 2]
+
+
 def test_a_plan_that_was_long_is_tried_again() -> None:
     segment = PreparedSegment(Mock(), 0)
     segment.planned = PlannedStatement.__new__(PlannedStatement)
