@@ -56,6 +56,7 @@ def start(config_file: Path | None, **flags: Any) -> None:
     from deploy.descriptors import raise_limit
 
     raise_limit()
+    os.umask(0o077)
     try:
         config = configuration.load(config_file, os.environ, flags)
     except configuration.ConfigError as error:
@@ -119,8 +120,10 @@ async def _run_once(config: configuration.Config) -> int:
     except asyncio.CancelledError:
         return 0
     except (BorealError, OSError) as error:
-        logs.logger.critical("%s", error)
-        return exit_status(error) if isinstance(error, NodeFatal) else EXIT_ERROR
+        status = exit_status(error) if isinstance(error, NodeFatal) else EXIT_ERROR
+        if status != EXIT_AGAIN:
+            logs.logger.critical("%s", error)
+        return status
     finally:
         asked.cancel()
     tune_garbage_collection()
@@ -136,7 +139,8 @@ async def _run_once(config: configuration.Config) -> int:
         status = exit_status(node.fatal)
         if status == EXIT_AGAIN:
             await node.abandon()
-        logs.logger.critical("the node stopped: %s", node.fatal)
+        else:
+            logs.logger.critical("the node stopped: %s", node.fatal)
         return status
     notifier.notify("STOPPING=1")
     try:
@@ -170,7 +174,7 @@ async def _keep_watchdog(notifier: sdnotify.SystemdNotifier) -> None:
 )
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def verify(data_directory: str, as_json: bool) -> None:
-    """Prove that the journal is intact and that the view is exactly what replaying it gives.
+    """Check the journal, the storage view against its replay, and all indexes, constraints and row counts.
 
     The node must not be running. Exit status 0: everything holds; 1: something does not, and is named.
     """

@@ -45,8 +45,8 @@ from deploy.config import Config, ConfigError
 from deploy.control import Control
 from deploy.debug.picture import Picture, take_picture
 from deploy.descriptors import clients_max, descriptor_limit, strangers_max
-from deploy.directory import lock, refuse_unfinished
-from deploy.exits import EXIT_VIEW, exit_status
+from deploy.directory import lock, make_private, refuse_unfinished
+from deploy.exits import EXIT_AGAIN, EXIT_VIEW, exit_status
 from deploy.faults import Faults, FaultyNetwork, SkewedClock
 from deploy.faulty_disk import FaultyDisk, FaultySynchronizer
 from deploy.following import BASE_NAME, FollowingView, begin_with_received, mark_damaged
@@ -169,10 +169,16 @@ class Node:
         began = time.perf_counter()
         self._tls, access = _load_tls(config), load_access(config)
         self._limits = _wire_limits(config)
+        memory_bytes = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
+        if config.cache_bytes > memory_bytes:  # RocksDB allocates the cache's table at once
+            raise ConfigError(
+                f"cache_bytes {config.cache_bytes} is more than this host's memory of {memory_bytes} bytes"
+            )
         directory = Path(config.data_directory)
-        directory.mkdir(parents=True, exist_ok=True)
+        directory.mkdir(0o700, parents=True, exist_ok=True)
         self._closing.enter_context(lock(directory))
         refuse_unfinished(directory)
+        make_private(directory)
         begin_with_received(self._environment.disk, directory)
         following: FollowingView | None = None
         if not config.is_witness:
@@ -434,7 +440,7 @@ class Node:
             )
         await self._listen_locally(self.listener)
         if config.idle_exit_seconds:
-            self._spawn(end_when_idle(config.idle_exit_seconds, lambda: len(gateway.sessions)))
+            self._spawn(end_when_idle(config.idle_exit_seconds, self.listener, lambda: len(self._logged_in())))
 
     async def _listen_locally(self, listener: Listener) -> None:
         """The Unix socket. In the data directory it is the way in for whoever holds the data, so it must not keep a node from starting."""
@@ -446,7 +452,8 @@ class Node:
                 raise ConfigError(f"pg_socket_directory: {message}")
             logger.warning("%s; there is none until pg_socket_directory names a shorter one", message)
             return
-        await listener.start_unix(str(path))
+        with _naming("pg_socket_directory", str(path.parent)):
+            await listener.start_unix(str(path))
         self._closing.callback(path.unlink, missing_ok=True)
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
@@ -581,7 +588,7 @@ class Node:
         if exit_status(error) == EXIT_VIEW:
             mark_damaged(Path(self.config.data_directory))
             logger.critical("the node stops: %s; the next start deletes the view and replays the event log", error)
-        else:
+        elif exit_status(error) != EXIT_AGAIN:
             logger.critical("the node stops: %s", error)
         self.stopped.set()
 
@@ -773,9 +780,9 @@ def _load_tls(config: Config) -> ServerTls | None:
 
 
 @contextlib.contextmanager
-def _naming(setting: str, port: int) -> Iterator[None]:
+def _naming(setting: str, value: int | str) -> Iterator[None]:
     """An OSError of listening says which setting to change."""
     try:
         yield
     except OSError as error:
-        raise ConfigError(f"{setting} {port}: {error.strerror or error}") from error
+        raise ConfigError(f"{setting} {value}: {error.strerror or error}") from error

@@ -31,7 +31,8 @@ PREEMPTIBLE = frozenset(
         "frontend.rights", "frontend.sql", "frontend.system", "frontend.types",
         "storage.catalog", "storage.keys", "storage.letters", "storage.records", "storage.rows", "storage.type_forms",
         # The way from a message to a plan and from rows to a reply, which changes one session only.
-        "frontend.gateway.long_values", "frontend.gateway.plans", "frontend.gateway.shared",
+        "frontend.gateway.long_values", "frontend.gateway.plan_variants", "frontend.gateway.plans",
+        "frontend.gateway.shared",
         "frontend.session.as_of", "frontend.session.client", "frontend.session.clock", "frontend.session.commands",
         "frontend.session.copy_input", "frontend.session.copying", "frontend.session.cursors", "frontend.session.ddl",
         "frontend.session.do_blocks", "frontend.session.explain", "frontend.session.explain_expressions",

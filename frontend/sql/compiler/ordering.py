@@ -205,13 +205,13 @@ def produce_limit(pipe: Pipeline, node: logical.Limit, scope: Scope, needed: Nee
         return
     count, skip = module.fresh("n"), module.fresh("o")
     checked = module.bind(operators.row_count, "row_count")
+    function.line(
+        f"{skip} = {checked}({pipe.code(node.offset, scope)}, False) or 0" if node.offset is not None else f"{skip} = 0"
+    )
     if node.count is not None:
         function.line(f"{count} = {checked}({pipe.code(node.count, scope)}, True)")
     else:
         function.line(f"{count} = None")
-    function.line(
-        f"{skip} = {checked}({pipe.code(node.offset, scope)}, False) or 0" if node.offset is not None else f"{skip} = 0"
-    )
     if node.with_ties and isinstance(node.input, logical.Sort):
         _with_ties(pipe, node, node.input, scope, needed, consume, count, skip)
         return
@@ -273,9 +273,12 @@ def _with_ties(
             function.line(f"{key_name} = {key}")
             with function.block(f"if {count} is not None:"):
                 function.line(f"if {count} <= 0 and {key_name} != {last}: raise {stop}")
-                function.line(f"{count} -= 1; {last} = {key_name}")
+                function.line(
+                    f"{count} -= {f'{key_name} != {last}' if node.counts_peers_once else 1}; {last} = {key_name}"
+                )
             consume(inner)
 
+    function.line(f"{last} = None")
     with function.block(f"if {count} != 0:"):
         with function.block("try:"):
             pipe.produce(sort, scope, needed | references(sort.keys), counted)
@@ -284,7 +287,6 @@ def _with_ties(
 
 PRODUCERS: dict[type, Any] = {
     logical.Sort: produce_sort,
-    PresortedSort: produce_sort,
     logical.Distinct: produce_distinct,
     logical.Limit: produce_limit,
 }

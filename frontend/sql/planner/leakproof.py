@@ -11,6 +11,7 @@ from functools import cache
 from frontend.builtin import facts
 from frontend.builtin.catalogue import proc_by_signature
 from frontend.sql.plan import logical, walk
+from frontend.sql.planner.probes import is_known_at_start
 from frontend.types import oids
 from frontend.types.casts import CastPath
 from storage.type_forms import form_of
@@ -42,6 +43,15 @@ def _leakproof_functions() -> frozenset[int]:
 def is_leakproof(condition: logical.Expression) -> bool:
     """Whether the condition may be evaluated for rows that the statement must not see."""
     return not any(map(may_leak, walk.walk(condition)))
+
+
+def stable_operand(condition: logical.Expression) -> logical.Expression | None:
+    """Return the operand without columns of a comparison that is otherwise leakproof, as in `at > now() - $1`."""
+    if isinstance(condition, logical.Call) and len(condition.arguments) == 2 and not may_leak(condition):
+        for column, value in (condition.arguments, condition.arguments[::-1]):
+            if walk.free_columns(column) and is_leakproof(column) and is_known_at_start(value):
+                return value
+    return None
 
 
 def may_leak(node: object) -> bool:

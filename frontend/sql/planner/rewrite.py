@@ -27,8 +27,11 @@ from frontend.sql.plan import logical, walk
 from frontend.sql.plan.equivalence import has_hash
 from frontend.sql.plan.walk import conjuncts
 from frontend.sql.planner.access import conjunction, filtered, has_subquery
+from frontend.sql.planner.common_tables import can_be_copied, in_place_of, renumbered
 from frontend.sql.planner.date_comparisons import by_date
-from frontend.sql.planner.leakproof import is_leakproof
+from frontend.sql.planner.equalities import separates_equal_values
+from frontend.sql.planner.leakproof import is_leakproof, stable_operand
+from frontend.sql.planner.negations import inward
 from frontend.sql.planner.subqueries import pulled_up, split, without_match
 from frontend.types import oids
 from frontend.types.registry import type_by_oid
@@ -93,7 +96,7 @@ def simplify(expression: logical.Expression) -> logical.Expression:
             return replace(operand, negated=not operand.negated)
         if isinstance(operand, logical.InList):
             return replace(operand, negated=not operand.negated)
-        return expression
+        return inward(expression) or expression
     if isinstance(expression, logical.Cast | logical.ApplyTypmod):
         return _fold(expression)
     if isinstance(expression, logical.NullTest):
@@ -304,27 +307,17 @@ def _inline_with(plan: logical.Plan) -> logical.Plan:
         simple = cte.recursive_step is None and not cte.modifies and not walk.has_effects(cte.plan)
         if not uses and simple:
             continue
-        wanted = cte.materialized is False or (cte.materialized is None and len(uses) == 1)
-        if not (simple and wanted and len(uses) == 1):
+        if not simple or not (cte.materialized is not True if len(uses) == 1 else can_be_copied(cte)):
             kept.append(cte)
             continue
-        definition = cte
+        definition, is_shared = cte, len(uses) > 1
 
-        def inlined(node: logical.Plan, cte: logical.CteDefinition = definition) -> logical.Plan:
+        def inlined(
+            node: logical.Plan, cte: logical.CteDefinition = definition, copies: bool = is_shared
+        ) -> logical.Plan:
             if not isinstance(node, logical.CteScan) or node.cte != cte.id:
                 return node
-            expressions = tuple(
-                [
-                    logical.ColumnRef(
-                        type=column.type,
-                        typmod=column.typmod,
-                        collation=column.collation,
-                        id=cte.plan.columns[position].id,
-                    )
-                    for column, position in zip(node.columns, node.positions, strict=True)
-                ]
-            )
-            return logical.Project(columns=node.columns, input=cte.plan, expressions=expressions)
+            return in_place_of(node, renumbered(cte.plan) if copies else cte.plan)
 
         others, body = walk.rewrite_plans((tuple(ctes), body), inlined, subqueries=True)
         ctes = list(others)
@@ -366,7 +359,9 @@ def push(plan: logical.Plan, conditions: list[logical.Expression]) -> logical.Pl
         down, above = split(conditions, _movable)
         return filtered(replace(plan, input=push(plan.input, down)), above)
     if isinstance(plan, logical.Distinct):
-        down, above = split(conditions, lambda item: _movable(item) and plan.on is None)
+        mine = produced(plan)
+        keys = mine if plan.on is None else {item.id for item in plan.on if isinstance(item, logical.ColumnRef)}
+        down, above = split(conditions, lambda item: _movable(item) and references(item) & mine <= keys)
         return filtered(replace(plan, input=push(plan.input, down)), above)
     if isinstance(plan, logical.Window):
         keys = {item.id for item in plan.partition_by if isinstance(item, logical.ColumnRef)}
@@ -398,10 +393,16 @@ def push(plan: logical.Plan, conditions: list[logical.Expression]) -> logical.Pl
 def _push_security(plan: logical.Filter, conditions: list[logical.Expression]) -> logical.Plan:
     """Conditions that could tell something about rows which do not pass stay above, also when this is pushed again."""
     down, above = split(conditions, lambda item: _movable(item) and is_leakproof(item))
+    for condition in list(above) if ENABLED.one_time_filters else ():
+        if (value := stable_operand(condition)) is not None:
+            # Evaluated once before any row is read, the value fails for all rows or none: its error reveals nothing.
+            tests = tuple([logical.NullTest(type=oids.BOOL, operand=value, negated=flag) for flag in (False, True)])
+            above[above.index(condition)] = logical.BooleanOperation(type=oids.BOOL, operator="or", arguments=tests)
+            down.append(condition)
     if isinstance(plan.input, logical.Scan):
-        condition = conjunction([*conjuncts(plan.condition), *down])
-        assert condition is not None
-        return filtered(replace(plan, condition=condition), above)
+        both = conjunction([*conjuncts(plan.condition), *down])
+        assert both is not None
+        return filtered(replace(plan, condition=both), above)
     return filtered(replace(plan, input=push(plan.input, down)), above)
 
 
@@ -542,7 +543,7 @@ def _implied(
             used = references(condition)
             if used & values.keys() and used & other and used <= other | values.keys():
                 implied = walk.substitute(condition, values)
-                if not any(implied == item for item in known):
+                if implied not in known and not separates_equal_values(condition, values):
                     found.append(implied)
     return found
 
@@ -574,7 +575,13 @@ def _below(plan: logical.Plan) -> Iterator[logical.Plan]:
 
 
 def _push_set_operation(plan: logical.SetOperation, conditions: list[logical.Expression]) -> logical.Plan:
-    down, above = split(conditions, lambda item: _movable(item) and not has_subquery(item))
+    def may_pass(condition: logical.Expression) -> bool:
+        # The condition must neither fail for the rows that EXCEPT removes, nor keep them from meeting their equals.
+        if plan.operation == "except":
+            return is_leakproof(condition) and not separates_equal_values(condition, produced(plan))
+        return not has_subquery(condition)
+
+    down, above = split(conditions, lambda item: _movable(item) and may_pass(item))
 
     def side(source: logical.Plan) -> logical.Plan:
         replacements: dict[int, logical.Expression] = {

@@ -1,0 +1,66 @@
+"""WITH queries in the place of their scans, beyond the plain case that `rewrite` handles.
+
+    NOT MATERIALIZED, used several times    each scan gets a copy with column ids of its own
+    materialized, read once under a LIMIT   its rows are computed as they are needed; no condition moves into it
+
+Precondition of both: the query is not recursive, writes and locks nothing, and calls nothing volatile.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from itertools import count
+from typing import Any
+
+from frontend.sql.plan import logical, walk
+
+_new_ids = count(1 << 32)  # above those of the binder
+
+
+def can_be_copied(cte: logical.CteDefinition) -> bool:
+    """Check whether a WITH query asks to be inlined everywhere and `renumbered` can copy it."""
+    return cte.materialized is False and not any(isinstance(item, logical.With) for item in walk.walk(cte.plan))
+
+
+def renumbered(plan: logical.Plan) -> logical.Plan:
+    """Return a copy of a query without WITH in which all columns that it produces have new ids."""
+    made = {column.id for item in walk.walk(plan) if isinstance(item, logical.Plan) for column in item.columns}
+    ids = {old: next(_new_ids) for old in sorted(made)}
+
+    def visit(item: Any) -> Any:
+        if isinstance(item, logical.ColumnRef):
+            return replace(item, id=ids.get(item.id, item.id))
+        item = walk.map_children(item, visit)
+        if isinstance(item, logical.Plan):
+            return replace(item, columns=tuple([replace(column, id=ids[column.id]) for column in item.columns]))
+        return item
+
+    copy: logical.Plan = visit(plan)
+    return copy
+
+
+def in_place_of(scan: logical.CteScan, plan: logical.Plan) -> logical.Plan:
+    """Return the rows of a WITH query's plan under the column ids of one of its scans."""
+    expressions = [
+        logical.ColumnRef(type=column.type, typmod=column.typmod, collation=column.collation, id=plan.columns[place].id)
+        for column, place in zip(scan.columns, scan.positions, strict=True)
+    ]
+    return logical.Project(columns=scan.columns, input=plan, expressions=tuple(expressions))
+
+
+def streamed(node: logical.With) -> logical.Plan | None:
+    """Return the node without a WITH query that only a LIMIT reads, once; None if it has no such query."""
+    scan, is_limited = node.body, False
+    while isinstance(scan, logical.Project | logical.Filter | logical.Limit):
+        scan, is_limited = scan.input, is_limited or isinstance(scan, logical.Limit)
+    if not is_limited or not isinstance(scan, logical.CteScan):
+        return None
+    cte = next((item for item in node.ctes if item.id == scan.cte), None)
+    if cte is None or cte.recursive_step is not None or cte.modifies or walk.has_effects(cte.plan):
+        return None
+    if sum([isinstance(item, logical.CteScan) and item.cte == cte.id for item in walk.walk(node)]) > 1:
+        return None
+    rows = in_place_of(scan, logical.Limit(columns=cte.plan.columns, input=cte.plan, count=None, offset=None))
+    body = walk.rewrite_plans(node.body, lambda item: rows if item is scan else item)
+    others = tuple([item for item in node.ctes if item is not cte])
+    return replace(node, ctes=others, body=body) if others else body

@@ -1,0 +1,45 @@
+"""NOT moved inward, so that indexes and estimates see plain comparisons: `NOT (a < 1 OR b)` is `a >= 1 AND NOT b`.
+
+Precondition: the compared types have a total order, so that exactly one of `<` and `>=` holds for values that are not
+NULL. The order of evaluation does not change.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from frontend.builtin import catalogue
+from frontend.builtin.registry import SCALARS
+from frontend.sql.plan import logical
+from frontend.types import oids
+from storage.keys import is_indexable
+from storage.optimizations import ENABLED
+
+_OPPOSITES = {"=": "<>", "<>": "=", "<": ">=", "<=": ">", ">": "<=", ">=": "<"}
+
+
+def inward(expression: logical.Expression) -> logical.Expression | None:
+    """Return the equivalent of a NOT with the negation moved into its operand; None for any other expression."""
+    if not isinstance(expression, logical.Not) or not ENABLED.negation_pushdown:
+        return None
+    return _negated(expression.operand)
+
+
+def _negated(operand: logical.Expression) -> logical.Expression:
+    if isinstance(operand, logical.Not):
+        return operand.operand
+    if isinstance(operand, logical.BooleanOperation):
+        arguments = tuple(map(_negated, operand.arguments))
+        return replace(operand, operator="or" if operand.operator == "and" else "and", arguments=arguments)
+    if isinstance(operand, logical.BooleanTest | logical.InList) or (
+        isinstance(operand, logical.NullTest) and not operand.row
+    ):
+        return replace(operand, negated=not operand.negated)
+    if isinstance(operand, logical.Call) and operand.operator in _OPPOSITES and len(operand.arguments) == 2:
+        types = [argument.type for argument in operand.arguments]
+        opposite = catalogue.operator_named(_OPPOSITES[operand.operator], *types)
+        if opposite is not None and all(map(is_indexable, types)):
+            signature = catalogue.signature_of(catalogue.proc_by_oid(opposite.function))
+            if signature.partition("(")[2] == operand.signature.partition("(")[2] and signature in SCALARS:
+                return replace(operand, proc_oid=opposite.function, signature=signature, operator=opposite.name)
+    return logical.Not(type=oids.BOOL, position=operand.position, operand=operand)
