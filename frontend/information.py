@@ -54,6 +54,7 @@ class SessionRow(NamedTuple):
     is_sender: bool = False  # a replication connection
     lock_awaited: str = ""  # its kind, as pg_locks calls it
     certificate: bytes | None = None  # the client's, in DER
+    awaits_worker: bool = False  # its statement waits for a place among the forked workers
 
 
 class WebhookRow(NamedTuple):
@@ -328,6 +329,7 @@ class Control(NamedTuple):
     system_identifier: int
     end_lsn: int
     committed_at: int
+    timeline: int
 
 
 class JournalRange(NamedTuple):
@@ -389,8 +391,8 @@ class SystemInformation(Protocol):
     def webhook_failures(self) -> Iterable[WebhookFailureRow]:
         """What could not be delivered."""
 
-    def change_webhooks(self, change: str, *arguments: str | int) -> Generator[float, None, str | int]:
-        """create, drop or resend (`frontend.session.webhook_changes`). Yields like `transaction_status`."""
+    def change_webhooks(self, function: str, name: str, *arguments: str | int) -> Generator[float, None, str | int]:
+        """Run a webhook function (`frontend.session.webhook_changes`). Yields like `transaction_status`."""
 
     def role_of(self, process_id: int) -> int | None:
         """OID of the role that a session of this node logged in as; None where there is no such session."""
@@ -403,6 +405,9 @@ class SystemInformation(Protocol):
 
     def replication_slots(self) -> Iterable[SlotRow]:
         """All of the database, by name."""
+
+    def http_streams(self) -> Iterable[SenderRow]:
+        """List the open change streams of this node's HTTP port."""
 
     def senders(self) -> Iterable[SenderRow]:
         """The replication connections of this node."""

@@ -25,8 +25,8 @@ class Switches:
         or_factoring: `(a AND b) OR (a AND c)` becomes `a AND (b OR c)`. `a` is not volatile.
         date_comparisons: a date compared with a timestamp is compared with a date. The timestamp is a constant without
             time zone.
-        cte_inlining: a WITH query becomes a subquery. It is used once, and is not recursive, volatile, locking, writing
-            or MATERIALIZED.
+        cte_inlining: a WITH query becomes a subquery. It is used once or NOT MATERIALIZED, and is not recursive,
+            volatile, locking, writing or MATERIALIZED.
         filter_pushdown: conditions move below projections, joins, groups, windows and set operations. They are not
             volatile, and only leakproof ones pass a security barrier.
         subquery_joins: EXISTS, IN and their negations in WHERE become semi and anti joins. Only filters of the subquery
@@ -40,11 +40,22 @@ class Switches:
             the join does not preserve.
         transitive_equalities: `a = b AND b = c` gives `a = c`. Columns of one type in inner joins.
         limit_pushdown: LIMIT moves below a projection. The projection is not volatile.
+        negation_pushdown: NOT moves into AND, OR and comparisons. The compared types have a total order.
+        one_time_filters: a condition is tested before anything is read. It has no columns and is not volatile.
+        early_stop: what a LIMIT or EXISTS reads through filters, windows, unions and WITH is planned for its first rows.
+            A window or WITH query that stops early is not volatile and locks no rows.
+        repeated_limits: a LIMIT, or a bound on a rank, also cuts the arms of UNION ALL and the input of a window. The
+            skipped rows cannot affect the first ones, and computing them has no effects.
         primary_key_scans: read a key or a range of the primary key that rows are stored under. The compared values do
             not depend on the row and are not volatile.
         index_scans: the same through a B-tree index. It is valid, and the conditions include its predicate.
         list_scans: IN and `= ANY` look up each distinct value. The comparison is the key type's equality.
         prefix_scans: LIKE reads a key range. The pattern is a constant with a fixed prefix.
+        converted_keys: an index answers a comparison with another date or time type, or with the prefix of a pattern
+            that is known only at run time. The range includes all matches; the condition is tested again.
+        compound_bounds: an index range or order continues after an IN list, and a range over the columns of a row
+            comparison. Those columns have one direction; the comparison is tested again.
+        implied_predicates: a partial index serves conditions that do not repeat its predicate. They imply it.
         inverted_index_scans: a GIN index proposes rows. Its operator class knows the operator; the condition is tested
             again.
         or_scans: an OR reads the union of several paths. Each arm has a path; the condition is tested again.
@@ -52,7 +63,8 @@ class Switches:
         incremental_sort: under a LIMIT, a sort stops reading early. The input is ordered by the leading sort keys.
         ordered_groups: GROUP BY returns each group when the next begins. The input is ordered by grouping keys; no
             grouping sets.
-        min_max_scans: min and max read one row. An index orders the argument, and the aggregate has no FILTER.
+        min_max_scans: each min and max reads one row. An index orders the argument; no FILTER. Several of them
+            need an input that is not volatile.
         catalog_lookups: a system catalog looks rows up by a column. The condition is an equality, and is tested again.
         partial_catalogs: such a look-up computes only the rows about one object. The column holds its name or OID.
         hash_lookups: a correlated scan without an index reads a hash table that is built once. Its other conditions are
@@ -70,6 +82,10 @@ class Switches:
             GROUP BY makes the join key unique.
         lateral_flattening: a LATERAL subquery becomes a plain join. Only its filter and select list are correlated; it
             is not volatile or a security barrier.
+        parameterized_subplans: a union, grouping or join runs for each outer row, with the join conditions pushed into
+            it. It is not volatile and has no LIMIT or row locks.
+        deduplicated_semi_joins: a semi join becomes an inner join with its distinct right rows. All its conditions are
+            plain equalities; neither side is volatile or locks rows.
         inline_plans: compile a plan to a plain function that never yields. Its work is bounded whatever the data.
         subquery_memoization: remember a correlated subquery's result by its outer values. It depends on nothing else
             and is not volatile; equal values are identical.
@@ -85,6 +101,8 @@ class Switches:
         bulk_inserts: INSERT and COPY store rows in batches. No ON CONFLICT or RETURNING needs single rows.
         bulk_foreign_keys: a bulk insert checks each distinct foreign key value once. The constraint is validated and
             MATCH SIMPLE, and equal values have equal keys.
+        bulk_unique_checks: one scan shows that a batch's keys are not stored. The snapshot has no key from the smallest
+            of them to the end of the index; the write buffer is still checked for each key.
         narrow_updates: UPDATE skips constraints and indexes. They are immutable and use no assigned column; the
             constraints are validated.
         write_only_buffers: COPY and index builds pack their writes at once. The transaction ends with the statement,
@@ -113,6 +131,10 @@ class Switches:
             part of the cache key.
         plan_cache: sessions share plans. Catalog version, statistics, role, search path and the settings that affect
             binding are the same.
+        plan_variants: a statement runs the plan made for the outcomes of its probes. Probed expressions read no rows
+            and have no effects; those that a result depends on are immutable.
+        custom_plans: a costly statement is planned with its parameters as constants. It runs that plan only with
+            identical values.
         bulk_values: a long VALUES list is planned as one row over a list of parameters. Its rows have the same shape.
         extended_fast_path: Bind, Execute and Sync are answered in one step. Catalog, privileges, settings and formats
             are those of the previous execution.
@@ -136,12 +158,19 @@ class Switches:
     or_side_conditions: bool = True
     transitive_equalities: bool = True
     limit_pushdown: bool = True
+    negation_pushdown: bool = True
+    one_time_filters: bool = True
+    early_stop: bool = True
+    repeated_limits: bool = True
 
     # Access paths
     primary_key_scans: bool = True
     index_scans: bool = True
     list_scans: bool = True
     prefix_scans: bool = True
+    converted_keys: bool = True
+    compound_bounds: bool = True
+    implied_predicates: bool = True
     inverted_index_scans: bool = True
     or_scans: bool = True
     ordered_scans: bool = True
@@ -160,6 +189,8 @@ class Switches:
     index_joins: bool = True
     unique_joins: bool = True
     lateral_flattening: bool = True
+    parameterized_subplans: bool = True
+    deduplicated_semi_joins: bool = True
 
     # Compiler and executor
     inline_plans: bool = True
@@ -175,6 +206,7 @@ class Switches:
     # Writes
     bulk_inserts: bool = True
     bulk_foreign_keys: bool = True
+    bulk_unique_checks: bool = True
     narrow_updates: bool = True
     write_only_buffers: bool = True
     clustered_keys: bool = True
@@ -194,6 +226,8 @@ class Switches:
     # Sessions
     literal_lifting: bool = True
     plan_cache: bool = True
+    plan_variants: bool = True
+    custom_plans: bool = True
     bulk_values: bool = True
     extended_fast_path: bool = True
     optimistic_execution: bool = True

@@ -14,12 +14,14 @@ from deploy.cli import main
 from frontend.session.limits import Limits
 
 CONSTANTS: dict[str, dict[str, float]] = {
-    "frontend.gateway.plans": {"PLANS_MAX": 8, "COST_KNOWN_MIN": 300.0},
+    "frontend.gateway.plans": {"PLANS_MAX": 8},
+    "frontend.gateway.plan_variants": {"CUSTOM_COST_MIN": 300.0},
     "frontend.gateway.shared": {"LARGE_TRANSACTION_WRITES": 200, "FRAGMENT_BYTES": 4096, "PARSED_TEXT_MAX": 200},
     "frontend.isolation.readset": {"KEYS_MAX": 16, "RANGES_MAX": 4},
     "frontend.isolation.transaction": {"UNDONE_AT_ONCE": 7},
     "frontend.isolation.unread": {"PIECE_WRITES": 50},
     "frontend.offload.changes": {"PACKET_WRITES": 7},
+    "frontend.offload.copies": {"NICENESS": 0},  # most statements are forked, and would starve on a busy machine
     "frontend.session.copying": {"ROWS_PER_YIELD": 5, "ROWS_AT_ONCE": 3},
     "frontend.session.portals": {"LITTLE_BYTES": 0, "PIECE_ROWS": 7},
     "frontend.sql.compiler.aggregates": {"GROUPS_GIVEN": 2},
@@ -30,14 +32,14 @@ CONSTANTS: dict[str, dict[str, float]] = {
     "frontend.sql.compiler.scans": {"CHUNK": 7, "INDEX_CHUNK": 5, "FEW": 1, "FIRST_CHUNK": 1},
     "frontend.sql.compiler.source": {"WORK_MAX": 16},
     "frontend.sql.ddl.rewrite": {"CHUNK_ROWS": 5, "PRESENT_MAX": 3},
-    "frontend.sql.ddl.sorting": {"RUN_LENGTH": 8, "SORTED_MAX": 100},
+    "frontend.sql.ddl.sorting": {"RUN_LENGTH": 16, "SORTED_MAX": 100},
     "frontend.sql.executor.inverted": {"CHUNK_ENTRIES": 4},
     "frontend.sql.executor.operators": {"MEMO_ENTRIES_MAX": 4},
     "frontend.sql.executor.row_hints": {"PAUSE_READS": 1},
     "frontend.sql.executor.sorting": {"SORT_RUN": 16, "MERGE_CHUNK": 4, "RUNS_MAX": 4},
     "frontend.sql.executor.spilling": {"PIECE_ROWS_MAX": 8, "RECENT_MAX": 4},
     "frontend.sql.parser.long_values": {"ROWS_MIN": 2},
-    "frontend.sql.planner.choices": {"SMALL_ROWS": 4.0},
+    "frontend.sql.planner.estimates": {"SMALL_ROWS": 4.0},
     "frontend.sql.planner.joins": {"FEW_RELATIONS": 2, "SEARCHED_COST_MIN": 0.0},
     "frontend.sql.planner.statistics": {"FEW_ROWS": 4.0, "ANALYZED_ROWS_MIN": 10},
     "frontend.system.registry": {"PARTIAL_LOOKUPS_MAX": 2},

@@ -139,6 +139,7 @@ def _fixed_family(relation: str, kind: str, privilege: str, *, public: bool) -> 
 
 _TABLE_LETTERS = {
     "SELECT": "r", "INSERT": "a", "UPDATE": "w", "DELETE": "d", "TRUNCATE": "D", "REFERENCES": "x", "TRIGGER": "t",
+    "HISTORY": "H",
 }  # fmt: skip
 _COLUMN_LETTERS = {"SELECT": "r", "INSERT": "a", "UPDATE": "w", "REFERENCES": "x"}
 FAMILIES: dict[str, Family] = {

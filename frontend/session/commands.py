@@ -78,10 +78,20 @@ def run_settled(client: Client, node: syntax.Statement, text: str, arguments: Ar
     result: CommandResult
     if isinstance(node, index_jobs.Concurrent) and node.concurrently:
         result = CommandResult((yield from index_jobs.run(client, node, text, arguments)))
+    elif isinstance(node, syntax_commands.CreateIndex) and node.asynchronous and index_jobs.must_defer(client, node):
+        jobs = yield from index_jobs.run_deferred(client, node, text, arguments)
+        result = CommandResult("CREATE INDEX", _JOB_COLUMNS, [(job.job_id,) for job in jobs])
     elif isinstance(node, _SETTLED) or (isinstance(node, syntax_commands.SetConstraints) and client.block.deferred):
         result = yield from client.turns.settle(lambda: run(client, node, text, arguments))
     else:
         result = yield from run(client, node, text, arguments)
+    note_definition(client, node, text)
+    return result
+
+
+def _run_in_do(client: Client, node: syntax.Statement, text: str) -> Steps:
+    """Each command gets its own line in the audit log, because the text of a DO can hide what it runs."""
+    result: CommandResult = yield from run(client, node, text)
     note_definition(client, node, text)
     return result
 
@@ -427,7 +437,7 @@ def _call(client: Client, node: syntax_commands.Call, arguments: Arguments) -> S
 
 
 def _do(client: Client, node: syntax_commands.Do, arguments: Arguments) -> Steps:
-    yield from do_blocks.run(client, node, run)
+    yield from do_blocks.run(client, node, _run_in_do)
     return CommandResult("DO")
 
 

@@ -122,7 +122,7 @@ class PreparedSegment:
         if self.was_long:
             self.was_long = False  # this is the same message again
             return False
-        return self.planned.tries > 0 and (in_block or not self.lasting)
+        return (in_block or not self.lasting) and (self.planned.tries > 0 or self.planned.may_retry())
 
     def complete(self, count: int) -> bytes:
         """CommandComplete, for more rows than there are `tags`."""
@@ -133,6 +133,8 @@ def gather(client: Client, segments: BoundedCache[bytes, PreparedSegment], body:
     """What the hot path needs for such a Bind message, kept for the next; None where it is not for the hot path."""
     head = messages.bind_head(body)
     if head is None or client.replies.untold or client.block.must_plan_again or not ENABLED.extended_fast_path:
+        return None
+    if client.block.is_past:  # other privileges apply there
         return None
     bind = messages.parse_bind(body)
     prepared = client.statements.by_name.get(bind.statement)

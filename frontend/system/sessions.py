@@ -43,7 +43,7 @@ def _pg_ident_file_mappings(context: Context) -> Iterator[Row]:
 @rows_of("pg_catalog", "pg_stat_activity", from_catalog=False)
 def _pg_stat_activity(context: Context) -> Iterator[Row]:
     """Everybody sees who is there."""
-    for session in context.system.sessions():
+    for session in (*context.system.sessions(), *[stream.session for stream in context.system.http_streams()]):
         role = context.authority.objects.get(session.role)
         database = context.authority.objects.get(session.database)
         who = (
@@ -58,6 +58,8 @@ def _pg_stat_activity(context: Context) -> Iterator[Row]:
             wait = ("Client", "ClientRead")
         elif session.lock_awaited:
             wait = ("Lock", session.lock_awaited)
+        elif session.awaits_worker:
+            wait = ("IPC", "ForkedWorker")
         backend = "walsender" if session.is_sender else "client backend"
         yield (
             *who, peer_address(session.client_address), None, session.client_port, session.backend_start,

@@ -15,7 +15,7 @@ from frontend.sql.compiler.source import Binding, Scope
 from frontend.sql.executor import operators, spilling, values
 from frontend.sql.executor.common_rows import CommonRows
 from frontend.sql.plan import logical, walk
-from frontend.sql.plan.physical import VirtualPath
+from frontend.sql.plan.physical import OneTimeFilter, VirtualPath
 from frontend.sql.plan.virtual_relations import Condition, Reading
 from frontend.types.registry import hash_key
 from storage.records import record_class
@@ -40,7 +40,10 @@ def produce_filter(pipe: Pipeline, node: logical.Filter, scope: Scope, needed: N
 
     def passed(inner: Scope) -> None:
         later = pipe.restored_later if is_on_scan else []
-        with pipe.function.block(f"if {pipe.test(node.condition, inner)}:"):
+        pipe.expressions.in_scan_filter = is_on_scan
+        test = pipe.test(node.condition, inner)
+        pipe.expressions.in_scan_filter = False
+        with pipe.function.block(f"if {test}:"):
             for line in later:
                 pipe.function.line(line)
             consume(inner)
@@ -50,6 +53,14 @@ def produce_filter(pipe: Pipeline, node: logical.Filter, scope: Scope, needed: N
     if is_on_scan:
         pipe.asked_first = references(node.condition)
     pipe.produce(node.input, scope, needed | references(node.condition), passed)
+
+
+def produce_one_time_filter(
+    pipe: Pipeline, node: OneTimeFilter, scope: Scope, needed: Needed, consume: Consume
+) -> None:
+    """Run the input only if the condition is TRUE."""
+    with pipe.function.block(f"if {pipe.test(node.condition, scope)}:"):
+        pipe.produce(node.input, scope, needed, consume)
 
 
 def produce_project(pipe: Pipeline, node: logical.Project, scope: Scope, needed: Needed, consume: Consume) -> None:
@@ -63,23 +74,11 @@ def produce_project(pipe: Pipeline, node: logical.Project, scope: Scope, needed:
     def computed(inner: Scope) -> None:
         found = {identity: binding for identity, binding in inner.items() if identity not in mine}
         for column, expression in wanted:
-            found[column.id] = _stored(pipe, expression, inner)
+            found[column.id] = pipe.stored(expression, inner)
         consume(found)
 
     mine = produced(node.input)
     pipe.produce(node.input, scope, references(tuple([expression for _, expression in wanted])), computed)
-
-
-def _stored(pipe: Pipeline, expression: logical.Expression, scope: Scope) -> Binding:
-    """The value, in a local where it is worth computing once."""
-    from frontend.sql.compiler.expressions import is_atom
-
-    binding = pipe.value(expression, scope)
-    if binding.base or is_atom(binding.code):
-        return binding
-    name = pipe.module.fresh("x")
-    pipe.function.line(f"{name} = {binding.code}")
-    return Binding(name, binding.nullable)
 
 
 def produce_one_row(pipe: Pipeline, node: logical.OneRow, scope: Scope, needed: Needed, consume: Consume) -> None:
@@ -101,7 +100,7 @@ def produce_values(pipe: Pipeline, node: logical.Values, scope: Scope, needed: N
     if len(node.rows) == 1:
         found = dict(scope)
         for place, column in wanted:
-            found[column.id] = _stored(pipe, node.rows[0][place], scope)
+            found[column.id] = pipe.stored(node.rows[0][place], scope)
         consume(found)
         return
     row = module.fresh("r")
@@ -151,7 +150,7 @@ def _produce_repeated(
     with pipe.function.loop(row, "state.parameters"):
         found = dict(scope)
         for column, expression in computed:
-            found[column.id] = _stored(pipe, expression, {**scope, **given})
+            found[column.id] = pipe.stored(expression, {**scope, **given})
         consume(found)
 
 
@@ -296,7 +295,7 @@ def produce_project_set(
                     rows = f"{module.bind(map, 'map')}({module.bind(record_class(types, names), 'record')}, {rows})"
                 sets.append((column.id, rows))
             elif column.id in needed:
-                found[column.id] = _stored(pipe, expression, inner)
+                found[column.id] = pipe.stored(expression, inner)
         row = module.fresh("r")
         if len(sets) == 1:
             found[sets[0][0]] = Binding(row, True)
@@ -318,12 +317,11 @@ def produce_project_set(
 def produce_with(pipe: Pipeline, node: logical.With, scope: Scope, needed: Needed, consume: Consume) -> None:
     """Make each WITH query a function whose rows are computed when a scan asks for them, and kept (`CommonRows`).
 
-    Queries that modify data run to completion: before the body if something reads them, else after it and the last
-    one first, as in PostgreSQL. The order decides which of two changes to one row takes effect.
+    Queries that modify data run to completion, as in PostgreSQL: before the body if its FROM reads them, else when a
+    subquery first reads them, else after the body and the last one first. The order decides which of two changes to one row takes effect.
     """
     function, module = pipe.function, pipe.module
     scope = dict(scope)
-    unread: list[str] = []
     for cte in node.ctes:
         slot, here = pipe.plans.frame_slot(pipe)
         build = partial(_recursive if cte.recursive_step is not None else _common_rows, cte)
@@ -333,11 +331,29 @@ def produce_with(pipe: Pipeline, node: logical.With, scope: Scope, needed: Neede
         function.line(f"{here} = {made}" if arguments else f"if {here} is None: {here} = {made}")
         scope[cte.id] = _new_version(pipe)
         if cte.modifies:
-            complete = f"{here}.all(state)" if module.plain else f"yield from {here}.complete(state)"
-            (function.line if cte.references else unread.append)(complete)
+            pipe.plans.modifying.add(cte.id)
+    joined = _in_from(node.body)
+    for cte in reversed(node.ctes):
+        if cte.id in joined:
+            joined |= _in_from(cte)
+    for cte in node.ctes:
+        if cte.id in joined:  # in their own order, whichever a join reads first
+            _complete(pipe, cte.id)
     pipe.produce(node.body, scope, needed, consume)
-    for complete in reversed(unread):
-        function.line(complete)
+    for cte in reversed(node.ctes):
+        _complete(pipe, cte.id)
+
+
+def _in_from(node: object) -> set[int]:
+    """Return the ids of the WITH queries that are scanned outside of subquery expressions."""
+    return {item.cte for item in walk.walk(node, logical.Expression) if isinstance(item, logical.CteScan)}
+
+
+def _complete(pipe: Pipeline, cte: int) -> None:
+    """Run a WITH query to its end, if it modifies data."""
+    if cte in pipe.plans.modifying:
+        rows = f"{pipe.function.need('frame')}[{pipe.plans.tables[cte]}]"
+        pipe.function.line(f"{rows}.all(state)" if pipe.module.plain else f"yield from {rows}.complete(state)")
 
 
 def _new_version(pipe: Pipeline) -> Binding:
@@ -347,19 +363,12 @@ def _new_version(pipe: Pipeline) -> Binding:
     return Binding(name, False)
 
 
-def _push(pipe: Pipeline, cte: logical.CteDefinition, row: str) -> None:
-    """Hand out a row of a WITH query. The next one is not computed ahead if that would lock it or call a volatile function."""
-    pipe.function.line(f"push({row})")
-    if not cte.modifies and walk.has_effects(cte):
-        pipe.function.tick()
-
-
 def _row_of(plan: logical.Plan, scope: Scope) -> str:
     return f"({''.join([scope[column.id].code + ', ' for column in plan.columns])})"
 
 
 def _common_rows(cte: logical.CteDefinition, pipe: Pipeline, scope: Scope) -> None:
-    pipe.produce(cte.plan, scope, produced(cte.plan), lambda row: _push(pipe, cte, _row_of(cte.plan, row)))
+    pipe.produce(cte.plan, scope, produced(cte.plan), lambda row: pipe.function.push(_row_of(cte.plan, row)))
 
 
 def _recursive(cte: logical.CteDefinition, pipe: Pipeline, scope: Scope) -> None:
@@ -374,7 +383,7 @@ def _recursive(cte: logical.CteDefinition, pipe: Pipeline, scope: Scope) -> None
             function.line(f"row = {_row_of(plan, row)}")
             with function.block(f"if (key := {key_of}(row)) not in seen:") if cte.distinct else nullcontext():
                 function.line("seen.add(key); fresh.append(row)" if cte.distinct else "fresh.append(row)")
-                _push(pipe, cte, "row")  # at once: a LIMIT may end a round that has no end
+                function.push("row")  # at once: a LIMIT may end a round that has no end
 
         function.line("fresh = []")
         with (
@@ -400,6 +409,7 @@ def produce_cte_scan(pipe: Pipeline, node: logical.CteScan, scope: Scope, needed
     found = dict(scope)
     for column, position in zip(node.columns, node.positions, strict=True):
         found[column.id] = Binding(f"{row}[{position}]", True, row, position)
+    _complete(pipe, node.cte)
     rows = f"{pipe.function.need('frame')}[{pipe.plans.tables[node.cte]}]"
     pipe.consume_batches(f"{rows}.{'all' if pipe.module.plain else 'batches'}(state)", row, lambda: consume(found))
 
@@ -427,6 +437,7 @@ def produce_lock_rows(pipe: Pipeline, node: logical.LockRows, scope: Scope, need
 
 PRODUCERS: dict[type, Any] = {
     logical.Filter: produce_filter,
+    OneTimeFilter: produce_one_time_filter,
     logical.Project: produce_project,
     logical.OneRow: produce_one_row,
     logical.Values: produce_values,

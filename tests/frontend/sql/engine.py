@@ -12,7 +12,8 @@ from pathlib import Path
 from typing import Any
 
 from frontend import functions
-from frontend.gateway.plans import LiftedPlan, PlannedStatement
+from frontend.gateway.plan_variants import PlanVariants
+from frontend.gateway.plans import LiftedPlan
 from frontend.isolation.transaction import Transaction
 from frontend.sql.binder import bind
 from frontend.sql.compiler.foreign_keys import check_deferred
@@ -115,10 +116,10 @@ class Engine:
         bound = bind(
             parsed.statement, self.catalog, ("public",), (), registry, self.context, lifted=parsed.lifted is not None
         )
-        plan = compile_plan(plan_statement(bound, self.catalog, self.statistics))
-        lifted = LiftedPlan(PlannedStatement(bound, plan), parsed.lifted or (), parsed.fixed)
+        planned = PlanVariants(self.statistics).planned(bound, self.catalog)
+        lifted = LiftedPlan(planned, parsed.lifted or (), parsed.fixed)
         _, literals = fingerprint(parsed.source)
-        return plan, lifted.parameters(literals or (), self.context)
+        return planned.compiled, lifted.parameters(literals or (), self.context)
 
     def compile(self, sql: str, parameter_types: Sequence[int] = (), instrument: bool = False) -> CompiledPlan:
         statement = parse(sql)[0].statement
