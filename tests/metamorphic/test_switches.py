@@ -108,6 +108,7 @@ WITNESSES = {
     "batched_reads": ("VersionedStore._get_ascending", "select b from c where a = 1"),
     "row_hints": ("row_finder", "select b from c where id = 1"),
     "row_counts": ("not NearScan.fetch", "select count(*) from c"),
+    "partial_catalogs": ("_objects_for", "select attname from pg_attribute where attrelid = 'c'::regclass"),
     "literal_lifting": ("Gateway._plan_lifted", "select b from c where id = 1"),
     "plan_cache": ("not Gateway._plan_lifted", "select b from c where id = 1"),
     "bulk_values": ("literal_rows", "insert into c values " + ", ".join(f"({i}, 1, 1)" for i in range(2001, 2300))),
