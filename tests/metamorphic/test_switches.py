@@ -29,8 +29,11 @@ TABLES = """
 create table t (id int primary key, a int, b int, s text, d date, n numeric, tags int[]);
 insert into t select i, i % 500, i % 7, 'v' || i, date '2024-01-01' + i, i % 3, array[i] from generate_series(1, 3000) i;
 create index on t (a); create index on t (s); create index on t using gin (tags);
+create index on t (d) where b > 3;
 create table u (id int primary key, a int not null, b int);
 insert into u select i, i, i % 3 from generate_series(1, 20) i;
+create table unread (id int primary key, b int);
+insert into unread select i, i from generate_series(1, 1000) i;
 analyze t; analyze u
 """
 
@@ -49,6 +52,15 @@ CHANGES_CODE = {
     "or_side_conditions": "select t.id from t join u using (a) where (t.b = 1 and u.b = 2) or (t.b = 2 and u.b = 1)",
     "transitive_equalities": "select 1 from u x join t on t.b = x.a join u y on y.a = t.b where x.b = 1 and y.b = 2",
     "limit_pushdown": "select * from (select a + 1 from (select a from u order by b, a) q) r limit 2",
+    "negation_pushdown": "select b from t where not (id > 2)",
+    "one_time_filters": "select b from t where current_setting('timezone') = 'none'",
+    "early_stop": "select id from (select id, row_number() over (order by id) from t) q limit 2",
+    "repeated_limits": "select id from t union all select a from t order by 1 limit 2",
+    "converted_keys": "select id from t where s like current_setting('timezone') || '%'",
+    "compound_bounds": "select a from t where a in (1, 2, 3) order by a limit 2",
+    "implied_predicates": "select id from t where d = date '2024-01-07' and b > 4",
+    "parameterized_subplans": "select q.* from u join (select a, count(*) from t group by a) q using (a) where u.id = 1",
+    "deduplicated_semi_joins": "select b from t where id in (select b from u)",
     "primary_key_scans": "select a from t where id = 1",
     "index_scans": "select id from t where a = 1",
     "list_scans": "select a from t where id in (1, 2)",
@@ -101,13 +113,16 @@ WITNESSES = {
     "clustered_keys": ("not row_finder", "truncate c", "select b from c where id = 1"),
     "late_keys": ("not rewrite_rows", "alter table c drop constraint c_pkey", "alter table c add primary key (b)"),
     "recent_writes": ("not RecentVersions._forget", "update c set b = 0 where id = 1"),
-    "row_cache": ("ReadCache._count", "select b from t where id in (2501, 2502)"),
+    "row_cache": ("ReadCache._count", "select id, b from unread where id in (1, 2)"),
     "range_cache": ("ReadCache._count", "select 1 from c where a = 1 limit 1"),
     "index_pages": ("EntryScan.fetch", "select b from c where a = 1"),
     "column_pages": ("ColumnScan.fetch", "select sum(b) from c"),
     "batched_reads": ("VersionedStore._get_ascending", "select b from c where a = 1"),
     "row_hints": ("row_finder", "select b from c where id = 1"),
     "row_counts": ("not NearScan.fetch", "select count(*) from c"),
+    "plan_variants": ("PlanVariants._choose", "select id from t where %s::int is null or id = 5"),
+    "custom_plans": ("_with_constants", "select count(*) from t x join t y on x.b < y.b where x.id + %s < 0"),
+    "partial_catalogs": ("_objects_for", "select attname from pg_attribute where attrelid = 'c'::regclass"),
     "literal_lifting": ("Gateway._plan_lifted", "select b from c where id = 1"),
     "plan_cache": ("not Gateway._plan_lifted", "select b from c where id = 1"),
     "bulk_values": ("literal_rows", "insert into c values " + ", ".join(f"({i}, 1, 1)" for i in range(2001, 2300))),
