@@ -37,7 +37,7 @@ from frontend.sql.binder.windows import bind_window_clause
 from frontend.sql.parser import syntax
 from frontend.sql.plan import logical
 from frontend.sql.plan.equivalence import equivalent
-from frontend.sql.plan.walk import SUBQUERIES, is_volatile, free_columns, rewrite, walk
+from frontend.sql.plan.walk import SUBQUERIES, free_columns, is_volatile, rewrite, walk
 from frontend.types import oids
 from frontend.types.integers import saturating_int
 
