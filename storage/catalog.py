@@ -51,6 +51,8 @@ CHECKPOINT_ROLE_OID = 4544
 DATABASE_OWNER_ROLE_OID = 6171
 READ_ALL_DATA_ROLE_OID = 6181
 WRITE_ALL_DATA_ROLE_OID = 6182
+READ_ALL_HISTORY_ROLE_OID = 11_001
+"""Of pg_read_all_history, which PostgreSQL does not have."""
 
 CATALOG_STORAGE_ID = 1
 SEQUENCE_STORAGE_ID = 2
@@ -730,6 +732,12 @@ class Catalog:
     def relation(self, schema_oid: int, name: str) -> Relation | None:
         """The table, view, index or sequence of this name in this schema."""
         return self._by_name.get((schema_oid, name))
+
+    def named(self, name: str) -> list[Relation | UserType]:
+        """Return the relations and types of this name in all schemas, by OID."""
+        keys = {(schema.oid, name) for schema in self._schema_by_name.values()}
+        found = [item for key in keys for item in (self._by_name.get(key), self._type_by_name.get(key)) if item]
+        return sorted(found, key=lambda item: item.oid)
 
     def type(self, schema_oid: int, name: str) -> UserType | None:
         """The type of this name in this schema, if users made one; row types have the names of their relations."""

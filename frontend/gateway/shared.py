@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from frontend import functions
 from frontend.context import Context
-from frontend.errors import SqlError
+from frontend.errors import SqlError, unsupported
 from frontend.gateway.advisory_locks import AdvisoryLocks
 from frontend.gateway.index_builds import IndexBuilds
 from frontend.gateway.journalled_locks import JournalledLocks
@@ -52,7 +52,7 @@ from frontend.sql.parser.fingerprint import LIFTED_CHARACTERS_MAX, fingerprint
 from frontend.sql.parser.long_values import LongValues, parse_template
 from frontend.sql.parser.statements import Parsed, parse
 from frontend.sql.plan.logical import ApplyTypmod
-from frontend.sql.plan.required_rights import refusal
+from frontend.sql.plan.required_rights import Snapshot, history_refusal, refusal
 from frontend.sql.plan.walk import walk
 from frontend.sql.planner.choices import plan
 from frontend.sql.planner.statistics import Statistics
@@ -64,6 +64,7 @@ from frontend.types.registry import is_known_type, type_by_oid
 from frontend.wire.access_rules import AccessRule, FaultyLine, NameMapping
 from journal.event import Proposal, Provenance, Verdict
 from journal.histogram import Histogram
+from journal.log.timelines import Timelines
 from journal.proposals.large_transaction import Chunk
 from storage.catalog import MaterializedView
 from storage.optimizations import ENABLED
@@ -73,6 +74,7 @@ from storage.temporary import TemporaryStore
 if TYPE_CHECKING:
     from pathlib import Path
 
+    from frontend.information import SenderRow
     from frontend.stream.retention import SlotRetention
     from frontend.wire.session_contract import TransactionStatus
     from storage.catalog import Catalog, Relation
@@ -147,6 +149,10 @@ class PlanningContext(Context, Protocol):
     def has_snapshot(self) -> bool:
         """Whether the schema that a plan is made for stays: then planning may stand still while others run."""
 
+    @property
+    def reads_past(self) -> bool:
+        """Whether the transaction reads at a moment that the client chose, which takes further privileges."""
+
 
 class OpenBlock(Protocol):
     """The transaction of a session."""
@@ -163,12 +169,29 @@ class OpenBlock(Protocol):
     def oldest_snapshot(self) -> int:
         """The oldest that it, or a cursor in it, still reads at."""
 
+    @property
+    def exported(self) -> tuple[int, ...]:
+        """The journal positions of the snapshots that it has exported."""
+
 
 class OpenSession(Protocol):
     """What the node knows of a session."""
 
     @property
     def block(self) -> OpenBlock: ...
+
+
+class HttpStream(Protocol):
+    """What sessions know of an open `/v1/stream`."""
+
+    def row(self) -> SenderRow:
+        """Describe it for the statistics views."""
+
+    def cancel(self) -> None:
+        """End it with 57014."""
+
+    def terminate(self, error: SqlError) -> None:
+        """End it with this error."""
 
 
 class DatabaseCounts:
@@ -241,6 +264,7 @@ class Gateway:
         self.temporary_directory = temporary_directory
         self.temporary = TemporaryStore(view.store, temporary_bytes_max)
         self.sessions: set[OpenSession] = set()
+        self.http_streams: dict[int, HttpStream] = {}  # by process id
         self.claims = Claims()
         self.conflicts = Conflicts()
         self.commits = Histogram()
@@ -276,6 +300,11 @@ class Gateway:
         self.system_identifier = int.from_bytes(hashlib.sha256(cluster.encode()).digest()[:8], "big") >> 1
         self.facts: dict[str, Callable[[], str]] = {name: partial(str, value) for name, value in facts.items()}
 
+    @property
+    def timelines(self) -> Timelines:
+        """The restores that led to this database."""
+        return self.stream.log.timelines if self.stream is not None else Timelines()
+
     def counts_of(self, database: int) -> DatabaseCounts:
         """Of one database, by its OID."""
         return self.counts.setdefault(database, DatabaseCounts())
@@ -292,13 +321,20 @@ class Gateway:
         return found
 
     def scope(
-        self, catalog: Catalog, authority_version: int, role: int, search_path: tuple[str, ...], settings: Any
+        self,
+        catalog: Catalog,
+        authority_version: int,
+        role: int,
+        search_path: tuple[str, ...],
+        settings: Any,
+        is_past: bool,
     ) -> int:
         """A number for everything beside the text that a plan depends on.
 
         Args:
             authority_version: of the catalog that decides what the role may do.
             role: OID of the current role.
+            is_past: see `PlanningContext.reads_past`.
         """
         key = (
             self.statistics.version,
@@ -306,6 +342,7 @@ class Gateway:
             catalog.version,
             authority_version,
             role,
+            is_past,
             search_path,
             settings.get("timezone"),
             settings.get("datestyle"),
@@ -427,6 +464,11 @@ class Gateway:
         refused = refusal(context.principal, bound.rights, bound.functions)
         if refused is not None:
             return PlannedStatement(bound, refuse(plan(bound, catalog, self.statistics), refused), refused)
+        snapshot = Snapshot(catalog, context.reads_past, self.view.last_known)
+        error = history_refusal(context.principal, bound.rights, bound.functions, snapshot)
+        if error is not None:
+            refusing = refuse(plan(bound, catalog, self.statistics), error.message, "42501", error.hint)
+            return PlannedStatement(bound, refusing, error.message)
         empty = next((one.relation.name for one in bound.rights if _is_unpopulated(one.relation)), None)
         if empty is not None:
             reason = f'materialized view "{empty}" has not been populated'
@@ -483,7 +525,7 @@ class Gateway:
         catalog = context.catalog
         for schema in (name.schema,) if name.schema is not None else context.search_path:
             if system_registry.find(schema, name.name) is not None:
-                raise SqlError("42809", f'"{name.name}" is a system relation')
+                raise unsupported(f'this command on the system catalog "{name.name}"')
             record = catalog.schema(schema)
             relation = catalog.relation(record.oid, name.name) if record is not None else None
             if relation is not None:

@@ -53,6 +53,7 @@ WRONG_VALUES = {
     "pg_port": 65536,
     "pg_port_shared": "perhaps",
     "idle_exit_seconds": -1,
+    "check_plans": "often",
     "pg_socket_directory": 7,
     "http_host": 7,
     "http_port": -1,
@@ -226,6 +227,7 @@ def test_a_node_that_joins() -> None:
         ({"BOREAL_PEER_CA_FILE": ""}, "peer_ca_file"),
         ({"BOREAL_PEER_TLS": "off"}, "10.0.0"),
         ({"BOREAL_ELECTION_MS": "299"}, "election_ms 299"),
+        ({"BOREAL_ELECTION_MS": "300"}, "election_ms 300"),
         ({"BOREAL_LEADER_PREFERRED": "c"}, "leader_preferred"),
     ],
 )
@@ -241,3 +243,20 @@ def test_settings_of_members_without_members(key: str) -> None:
         load(None, {f"BOREAL_{key.upper()}": "1"}, {})
     with pytest.raises(ConfigError, match="single node"):
         load(None, {"BOREAL_ROLES": "journal"}, {})
+
+
+@pytest.mark.parametrize(
+    ("key", "value"),
+    [
+        ("election_ms", "300"),
+        ("cache_bytes", "1"),
+        ("cache_bytes", str(2**63 - 1)),
+        ("retention_hours", "inf"),
+        ("journal_retention_hours", "1e300"),
+        ("http_host", "a..b"),
+        ("pg_host", "a" * 300),
+    ],
+)
+def test_values_that_would_crash_a_single_node(key: str, value: str) -> None:
+    with pytest.raises(ConfigError, match=f"(?i){key}"):
+        load(None, {f"BOREAL_{key.upper()}": value}, {})

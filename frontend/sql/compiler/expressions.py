@@ -207,8 +207,7 @@ class Expressions:
         It may fail without any row only where PostgreSQL's planner evaluates it: to fold an immutable expression, or to
         estimate a table's filter.
         """
-        is_stable = any(isinstance(item, logical.Call) and item.volatile != "i" for item in walk.walk(expression))
-        if not self._lazy and (self.in_scan_filter or not is_stable):
+        if not self._lazy and (self.in_scan_filter or not _is_stable(expression)):
             return self.function.hoist(code)
         cell = self.function.cell()
         return f"({cell}[0] if {cell} else {self.module.bind(values.keep_first, 'keep_first')}({cell}, {code}))"
@@ -777,6 +776,19 @@ _VALUES: dict[type, Any] = {
 def _is_never_null(call: logical.Call) -> bool:
     """Tell whether a strict call gives NULL only for a NULL argument."""
     return call.operator in _NEVER_NULL_OPERATORS and not registry.SCALARS[call.signature].may_return_null
+
+
+def _is_stable(expression: logical.Expression) -> bool:
+    """Check for a stable call or a cast from text, such as has_table_privilege('t', …) or $1::regclass."""
+    return any(
+        (isinstance(item, logical.Call) and item.volatile != "i")
+        or (
+            isinstance(item, logical.Cast)
+            and item.operand.type in oids.STRING_TYPES
+            and item.type not in oids.STRING_TYPES
+        )
+        for item in walk.walk(expression)
+    )
 
 
 def _waits(call: logical.Call) -> bool:

@@ -28,7 +28,6 @@ from frontend.sql.plan.physical import (
     OrderedAggregate,
     PresortedSort,
     PresortedWindow,
-    VirtualPath,
 )
 from frontend.sql.plan.walk import conjuncts
 from frontend.sql.planner import invariants
@@ -416,8 +415,10 @@ class Planner(JoinPlanner):
         self, scan: logical.VirtualScan, conditions: Sequence[logical.Expression]
     ) -> logical.VirtualScan | None:
         """The scan with a key to look up; None where the conditions give none."""
-        key = virtual_key(scan, conditions)
-        return None if key is None else replace(scan, path=VirtualPath(key=(key[0], self.expressions(key[1]))))
+        path = virtual_key(scan, conditions)
+        if path is None or path.key is None:
+            return None
+        return replace(scan, path=replace(path, key=(path.key[0], self.expressions(path.key[1]))))
 
     # ── order and limit ────────────────────────────────────────────────────────────────────────────────────────────
 
