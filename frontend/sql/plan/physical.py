@@ -206,7 +206,7 @@ class OrderedAggregate(Aggregate):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PresortedSort(Sort):
-    """The sort under a LIMIT of rows that come in the order of the first `presorted` keys: it need not see all of them."""
+    """A sort of rows that come in the order of the first `presorted` keys: it returns rows before it has seen all."""
 
     presorted: int
 

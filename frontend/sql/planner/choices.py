@@ -60,6 +60,8 @@ from storage.catalog import Catalog
 from storage.optimizations import ENABLED
 
 GROUP_KEYS_TRIED = 2
+FILTERED_ORDER_RISK = 2.0
+"""How many times further than estimated an ordered scan is assumed to read until enough rows have passed its filter."""
 EXTREMES_MAX = 8
 REPLANNED_MAX = 16  # subplans of one statement; nested joins would have exponentially many
 
@@ -510,7 +512,8 @@ class Planner(JoinPlanner):
                 ordered = PresortedSort(columns=node.columns, input=ordered, keys=keys, presorted=count)
             elif wanted is not None and walk.is_volatile(node.input):
                 return ordered  # a queue's pg_try_advisory_lock(id) would take all rows before they are sorted
-            if self.cost(ordered).partial(part) <= self.cost(best).partial(part):
+            needed = min(part * FILTERED_ORDER_RISK, 1.0) if _is_gamble(ordered, best) else part
+            if self.cost(ordered).partial(needed) <= self.cost(best).partial(part):
                 return ordered
             break
         return best
@@ -723,6 +726,13 @@ class Planner(JoinPlanner):
                 return logical.Limit(columns=source.columns, input=ordered, count=one, offset=None)
         cut = first_rows(source, [key], one) if ENABLED.repeated_limits else None
         return None if cut is None or walk.has_effects(cut) else self.physical(cut)
+
+
+def _is_gamble(ordered: logical.Plan, alternative: logical.Plan) -> bool:
+    """Check whether an ordered plan counts on finding matches early, where the alternative reads only the matches."""
+    scans = [item for item in walk.walk(alternative, logical.Expression) if isinstance(item, logical.Scan)]
+    is_filtered = any(isinstance(item, logical.Filter) for item in walk.walk(ordered, logical.Expression))
+    return is_filtered and all(scan.path is not None for scan in scans)
 
 
 def _from_outside(condition: logical.Expression, own: frozenset[int]) -> frozenset[int]:
