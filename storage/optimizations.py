@@ -66,6 +66,7 @@ class Switches:
         min_max_scans: each min and max reads one row. An index orders the argument; no FILTER. Several of them
             need an input that is not volatile.
         catalog_lookups: a system catalog looks rows up by a column. The condition is an equality, and is tested again.
+        partial_catalogs: such a look-up computes only the rows about one object. The column holds its name or OID.
         hash_lookups: a correlated scan without an index reads a hash table that is built once. Its other conditions are
             neither correlated nor volatile.
         hashed_exists: a correlated EXISTS becomes membership in a set that is built once. It is correlated by
@@ -100,6 +101,8 @@ class Switches:
         bulk_inserts: INSERT and COPY store rows in batches. No ON CONFLICT or RETURNING needs single rows.
         bulk_foreign_keys: a bulk insert checks each distinct foreign key value once. The constraint is validated and
             MATCH SIMPLE, and equal values have equal keys.
+        bulk_unique_checks: one scan shows that a batch's keys are not stored. The snapshot has no key from the smallest
+            of them to the end of the index; the write buffer is still checked for each key.
         narrow_updates: UPDATE skips constraints and indexes. They are immutable and use no assigned column; the
             constraints are validated.
         write_only_buffers: COPY and index builds pack their writes at once. The transaction ends with the statement,
@@ -175,6 +178,7 @@ class Switches:
     ordered_groups: bool = True
     min_max_scans: bool = True
     catalog_lookups: bool = True
+    partial_catalogs: bool = True
     hash_lookups: bool = True
     hashed_exists: bool = True
 
@@ -202,6 +206,7 @@ class Switches:
     # Writes
     bulk_inserts: bool = True
     bulk_foreign_keys: bool = True
+    bulk_unique_checks: bool = True
     narrow_updates: bool = True
     write_only_buffers: bool = True
     clustered_keys: bool = True

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Generator, Iterator
-from functools import partial
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Generator, Iterator
+from functools import partial, wraps
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
 
 from frontend.errors import SqlError
 from frontend.information import (
@@ -29,7 +29,7 @@ from frontend.information import (
 from frontend.isolation.transaction import Transaction
 from frontend.isolation.verdicts import refusal
 from frontend.parameters.setting_rights import may_examine
-from frontend.parameters.settings import definitions, postgresql_fact
+from frontend.parameters.settings import definitions, postgresql_fact, without_unit
 from frontend.session import index_jobs, lock_rows, webhook_changes
 from frontend.session.access_files import mapping_rows, rule_rows
 from frontend.session.client import clients_of
@@ -63,6 +63,22 @@ STATUS_SECONDS_MAX = 30.0
 """Longer than a strong read, a commit and the search may take."""
 
 
+Result = TypeVar("Result")
+Arguments = ParamSpec("Arguments")
+
+
+def _in_node(
+    method: Callable[Concatenate[SessionInformation, Arguments], Steps[Result]],
+) -> Callable[Concatenate[SessionInformation, Arguments], Steps[Result]]:
+    """Keep the statement from being forked while the method waits (`TaskRunner.in_node`)."""
+
+    @wraps(method)
+    def steps(self: SessionInformation, /, *arguments: Arguments.args, **named: Arguments.kwargs) -> Steps[Result]:
+        return self._client.tasks.in_node(method(self, *arguments, **named))
+
+    return steps
+
+
 class SessionInformation:
     """See `frontend.information.SystemInformation`."""
 
@@ -71,6 +87,7 @@ class SessionInformation:
     def __init__(self, client: Client) -> None:
         self._client = client
 
+    @_in_node
     def transaction_status(self, txid: int) -> Generator[float, None, str]:
         """What became of a transaction. One that is open on this node is in progress; any other is decided by the question,
         also one whose COMMIT waits here."""
@@ -100,7 +117,12 @@ class SessionInformation:
             control: Control = copy.ask("system", "control")
             return control
         log = self._written_log()
-        return Control(self._client.gateway.system_identifier, log.lsn, log.commit_ts + UNIX_EPOCH_MICROSECONDS)
+        return Control(
+            self._client.gateway.system_identifier,
+            log.lsn,
+            log.commit_ts + UNIX_EPOCH_MICROSECONDS,
+            log.timelines.number,
+        )
 
     def oldest_position(self) -> int:
         """The first transaction that this node's journal still has."""
@@ -157,6 +179,7 @@ class SessionInformation:
         log.write_behind()
         return log
 
+    @_in_node
     def end_lsn(self) -> Generator[float, None, int]:
         """Where this node's journal ends."""
         if (copy := self._client.replies.away) is not None:
@@ -164,9 +187,17 @@ class SessionInformation:
             return lsn
         return (yield from self._client.slots.end())
 
+    @_in_node
     def emit_message(self, is_transactional: bool, prefix: str, content: bytes) -> Generator[float, None, int]:
         """A message for those who follow the journal."""
         client = self._client
+        if not client.context.principal.may_grow_journal:
+            raise SqlError(
+                "42501",
+                "permission denied for function pg_logical_emit_message",
+                detail="Messages are kept in the journal, so only roles that may write to this database may emit them.",
+                hint="Grant the role INSERT, UPDATE or DELETE on a table, or the REPLICATION attribute.",
+            )
         if is_transactional:
             if client.block.as_of is not None:
                 raise SqlError("25006", "cannot execute pg_logical_emit_message() in a transaction that reads the past")
@@ -240,6 +271,7 @@ class SessionInformation:
         """The sessions that one waits for."""
         return lock_rows.blocking(self._client.gateway, process_id)
 
+    @_in_node
     def take_lock(
         self, key: AdvisoryKey, is_shared: bool, in_transaction: bool, waits: bool
     ) -> Generator[float, None, bool]:
@@ -251,6 +283,7 @@ class SessionInformation:
             yield from self._client.locks.take(key, is_shared=is_shared, in_transaction=in_transaction, waits=waits)
         )
 
+    @_in_node
     def give_lock_back(self, key: AdvisoryKey, is_shared: bool) -> Generator[float, None, bool]:
         """Once what was taken for the session."""
         if (copy := self._client.replies.away) is not None:
@@ -258,6 +291,7 @@ class SessionInformation:
             return answer
         return (yield from self._client.locks.give_back(key, is_shared=is_shared))
 
+    @_in_node
     def give_locks_back(self) -> Generator[float, None, None]:
         """All that were taken for the session."""
         if (copy := self._client.replies.away) is not None:
@@ -275,10 +309,11 @@ class SessionInformation:
             definition = table[lowered]
             fact = postgresql_fact(lowered)
             value = settings.get(lowered) or ""
+            unit = definition.unit or (fact["unit"] if fact else None)
             yield SettingRow(
                 definition.name,
-                settings.plain_amount(lowered) if definition.unit else value,
-                definition.unit or (fact["unit"] if fact else None),
+                without_unit(value, unit),
+                unit,
                 fact["category"] if fact else "Customized Options",
                 definition.effect,
                 (fact["context"] if fact else "user") if definition.settable else "internal",
@@ -287,8 +322,8 @@ class SessionInformation:
                 fact["min_val"] if fact else None,
                 fact["max_val"] if fact else None,
                 fact["enumvals"] if fact else None,
-                definition.default,
-                definition.default,
+                without_unit(definition.default, unit),
+                without_unit(settings.reset_value(lowered), unit),
             )
 
     def access_rules(self) -> Iterator[AccessRuleRow]:
@@ -334,6 +369,7 @@ class SessionInformation:
             bool(startup.replication),
             client.lock_wait.kind,
             startup.client_certificate,
+            client.copies.is_waiting(client.tasks),
         )
 
     def jobs(self) -> Iterator[JobRow]:
@@ -345,6 +381,7 @@ class SessionInformation:
                 max(job.rows_total, job.rows_done), job.rows_done, job.started_us, commit_ts + UNIX_EPOCH_MICROSECONDS,
             )  # fmt: skip
 
+    @_in_node
     def wait_for_job(self, job_id: str) -> Generator[float, None, None]:
         """As CREATE INDEX CONCURRENTLY waits."""
         if (copy := self._client.replies.away) is not None:
@@ -357,20 +394,16 @@ class SessionInformation:
 
     def webhooks(self) -> webhook_changes.Rows:
         """All of the database."""
-        return webhook_changes.rows(self._client.gateway)
+        return webhook_changes.rows(self._client)
 
     def webhook_failures(self) -> webhook_changes.FailureRows:
         """Of all of them."""
-        return webhook_changes.failure_rows(self._client.gateway)
+        return webhook_changes.failure_rows(self._client)
 
-    def change_webhooks(self, change: str, *arguments: str | int) -> Generator[float, None, str | int]:
-        """Make, drop or send again."""
-        if (copy := self._client.replies.away) is not None:
-            answer: str | int = copy.ask("wait", "change_webhooks", change, *arguments)
-            return answer
+    def change_webhooks(self, function: str, name: str, *arguments: str | int) -> Generator[float, None, str | int]:
+        """Run a webhook function in the session's transaction."""
         lsn = yield from self.end_lsn()
-        result: str | int = yield from webhook_changes.CHANGES[change](self._client, lsn, *arguments)
-        return result
+        return webhook_changes.change(self._client, function, lsn, name, *arguments)
 
     def _client_of(self, process_id: int) -> Client | None:
         clients = clients_of(self._client.gateway)
@@ -381,6 +414,8 @@ class SessionInformation:
         if (copy := self._client.replies.away) is not None:
             role: int | None = copy.ask("system", "role_of", process_id)
             return role
+        if (stream := self._client.gateway.http_streams.get(process_id)) is not None:
+            return stream.row().session.role
         client = self._client_of(process_id)
         return client.context.login_role_oid if client is not None else None
 
@@ -394,6 +429,8 @@ class SessionInformation:
             raise SqlError("57014", "canceling statement due to user request")
         if client is not None:
             client.connection.cancel()
+        elif (stream := self._client.gateway.http_streams.get(process_id)) is not None:
+            stream.cancel()
 
     def terminate(self, process_id: int) -> None:
         """End a session of this node."""
@@ -403,6 +440,12 @@ class SessionInformation:
         client = self._client_of(process_id)
         if client is not None:
             client.connection.terminate(admin_shutdown())
+        elif (stream := self._client.gateway.http_streams.get(process_id)) is not None:
+            stream.terminate(admin_shutdown())
+
+    def http_streams(self) -> list[SenderRow]:
+        """List the open change streams of this node's HTTP port."""
+        return [stream.row() for stream in self._client.gateway.http_streams.values()]
 
     def senders(self) -> Iterator[SenderRow]:
         """The replication connections of this node."""

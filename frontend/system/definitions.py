@@ -9,6 +9,7 @@ import re
 from collections.abc import Sequence as Items
 from typing import TYPE_CHECKING
 
+from frontend.access_lists import HISTORY
 from frontend.builtin import facts
 from frontend.builtin.extensions import EXTENSIONS
 from frontend.builtin.installed import extension_function
@@ -36,6 +37,7 @@ if TYPE_CHECKING:
 
 _ACTIONS = {"a": "", "r": "RESTRICT", "c": "CASCADE", "n": "SET NULL", "d": "SET DEFAULT"}
 _REGCLASS = re.compile(r"'((?:[^']|'')*)'::regclass")
+_NAME_PART = re.compile(r'"((?:[^"]|"")*)"|([^".]+)')
 _FUNCTION_CALL = re.compile(r'[a-z_"][\w".]*\(.*\)\Z', re.IGNORECASE | re.DOTALL)
 
 
@@ -113,14 +115,13 @@ def _shortened(context: Context, text: str) -> str:
         return text
 
     def shortened(match: re.Match[str]) -> str:
-        name = match.group(1).replace("''", "'")
-        for item in context.catalog.objects.values():
-            if (
-                isinstance(item, Sequence)
-                and f"{quote_identifier(schema_name(context.catalog, item))}.{quote_identifier(item.name)}" == name
-            ):
-                return "'" + relation_text(context, item).replace("'", "''") + "'::regclass"
-        return match.group(0)
+        parts = _NAME_PART.findall(match.group(1).replace("''", "'"))
+        names = [plain or quoted.replace('""', '"') for quoted, plain in parts]
+        schema = context.catalog.schema(names[0]) if len(names) == 2 else None
+        item = None if schema is None else context.catalog.relation(schema.oid, names[1])
+        if not isinstance(item, Sequence):
+            return match.group(0)
+        return "'" + relation_text(context, item).replace("'", "''") + "'::regclass"
 
     return _REGCLASS.sub(shortened, text)
 
@@ -355,12 +356,13 @@ def view_definition(context: Context, view: AnyView, *, readable: bool = False) 
 
 
 def acl_texts(catalog: Catalog, acl: Items[tuple[int, int, str]] | None) -> list[str] | None:
-    """An access list as aclitem texts."""
+    """Format an ACL as aclitem texts, without HISTORY."""
     if acl is None:
         return None
     return [
         f"{'' if grantee == 0 else _role_name(catalog, grantee)}={letters}/{_role_name(catalog, grantor)}"
-        for grantee, grantor, letters in acl
+        for grantee, grantor, stored in acl
+        if (letters := stored.partition(HISTORY)[0])  # it is the last code of an entry
     ]
 
 
