@@ -14,12 +14,12 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from frontend.errors import SqlError
-from frontend.gateway.plans import PLANS_MAX, BoundedCache, PlannedStatement
+from frontend.gateway.plans import BoundedCache, PlannedStatement
 from frontend.heavy import Heavy
 from frontend.safepoints import OPTIONAL, PLANNING
 from frontend.sql.compiler.plan import CompiledPlan, compile_plan
 from frontend.sql.compiler.row_functions import start_values
-from frontend.sql.executor.state import ExecutionState, size_of
+from frontend.sql.executor.state import Batch, ExecutionState, size_of
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.value_identity import identity
 from frontend.sql.planner.choices import plan
@@ -33,7 +33,10 @@ if TYPE_CHECKING:
 CUSTOM_COST_MIN = 100_000.0
 """Estimated µs from which a statement gets a custom plan; making one takes some milliseconds."""
 
-CUSTOM_PLANS_MAX = 200
+VARIANTS_MAX = 32
+CUSTOM_PLANS_MAX = 4
+"""Both per statement; beyond them the older half is forgotten."""
+
 CUSTOM_PARAMETER_BYTES_MAX = 64 << 10
 
 DEPTH_MAX = 3
@@ -45,91 +48,86 @@ class _Variant:
 
     __slots__ = ("bound", "compiled", "depth", "is_costly", "outcomes", "probes", "tests")
 
-    def __init__(self, bound: logical.BoundStatement, compiled: CompiledPlan, probes: Probes, depth: int) -> None:
-        self.bound = bound
-        self.compiled = compiled
-        self.outcomes = probes.outcomes
-        self.depth = depth
-        self.probes = () if compiled.inline else tuple(probes.open)
-        self.tests = [(start_values(probe.arguments), probes.open[probe]) for probe in self.probes]
-        statement = compiled.statement
-        self.is_costly = ENABLED.custom_plans and statement.cost > CUSTOM_COST_MIN and bool(statement.parameters)
-
-
-class PlanVariants:
-    """Plans a node's statements and caches their variants."""
-
-    def __init__(self, statistics: TableStatistics) -> None:
-        self._statistics = statistics
-        self._variants: BoundedCache[tuple[_Variant, Hashable], _Variant] = BoundedCache(PLANS_MAX)
-        self._custom: BoundedCache[tuple[_Variant, Hashable], _Variant] = BoundedCache(CUSTOM_PLANS_MAX)
-
-    def planned(self, bound: logical.BoundStatement, catalog: Catalog) -> PlannedStatement:
-        """Plan and compile a statement. Its `run` chooses among the variants where values matter."""
-        generic = self._variant(bound, catalog, {}, 0)
-        if not (generic.probes or generic.is_costly) or _has_parameter_rows(bound.plan):
-            return PlannedStatement(bound, generic.compiled)
-        version = catalog.database_oid, catalog.version  # not the catalog itself, which a cached plan would keep alive
-
-        def choose(state: ExecutionState) -> CompiledPlan:
-            current = state.context.catalog
-            if (current.database_oid, current.version) != version:
-                return generic.compiled
-            return self._choose(planned, generic, state, current).compiled
-
-        def run(state: ExecutionState) -> Iterator[Any]:
-            yield from choose(state).run(state)
-
-        def run_inline(state: ExecutionState) -> Any:
-            return choose(state).run_inline(state)
-
-        planned = PlannedStatement(bound, replace(generic.compiled, run=run, run_inline=run_inline), choose=choose)
-        return planned
-
-    def _choose(self, planned: PlannedStatement, found: _Variant, state: ExecutionState, catalog: Catalog) -> _Variant:
-        while found.tests:
-            outcomes = tuple([_outcome(values, classify, state) for values, classify in found.tests])
-            if outcomes.count(None) == len(outcomes):
-                break
-            variant = self._variants.get((found, outcomes))
-            if variant is None:
-                known = {**found.outcomes, **dict(zip(found.probes, outcomes, strict=True))}
-                variant = self._replanned(planned, found.bound, catalog, known, found.depth + 1) or found
-                self._variants.put((found, outcomes), variant)
-            if variant is found:
-                break
-            found = variant
-        if not found.is_costly or size_of(state.parameters) > CUSTOM_PARAMETER_BYTES_MAX:
-            return found
-        key = found, identity(state.parameters)
-        custom = self._custom.get(key)
-        if custom is None:
-            bound = _with_constants(planned.bound, state.parameters)
-            custom = self._replanned(planned, bound, catalog, {}, 0) or found
-            self._custom.put(key, custom)
-        # Its stable expressions still have to be probed.
-        return found if custom is found else self._choose(planned, custom, state, catalog)
-
-    def _replanned(
+    def __init__(
         self,
-        planned: PlannedStatement,
         bound: logical.BoundStatement,
         catalog: Catalog,
+        statistics: TableStatistics,
         outcomes: Mapping[Probe, Hashable],
         depth: int,
+    ) -> None:
+        probes = Probes(outcomes, PROBES_MAX if ENABLED.plan_variants and depth < DEPTH_MAX else 0)
+        self.bound = bound
+        self.compiled = compile_plan(plan(bound, catalog, statistics, probes))
+        self.outcomes = outcomes
+        self.depth = depth
+        self.probes = () if self.compiled.inline else tuple(probes.open)
+        self.tests = [(start_values(probe.arguments), probes.open[probe]) for probe in self.probes]
+        cost = self.compiled.statement.cost
+        self.is_costly = ENABLED.custom_plans and cost > CUSTOM_COST_MIN and bool(bound.parameters)
+
+
+def plan_statement(bound: logical.BoundStatement, catalog: Catalog, statistics: TableStatistics) -> PlannedStatement:
+    """Plan and compile a statement. Where values matter, running it chooses among variants of the plan."""
+    generic = _Variant(bound, catalog, statistics, {}, 0)
+    if not (generic.probes or generic.is_costly) or _has_parameter_rows(bound.plan):
+        return PlannedStatement(bound, generic.compiled)
+    return _Variants(generic, catalog, statistics).planned
+
+
+class _Variants:
+    """The plans of one statement."""
+
+    def __init__(self, generic: _Variant, catalog: Catalog, statistics: TableStatistics) -> None:
+        self._generic = generic
+        self._version = catalog.database_oid, catalog.version  # a cached plan must not keep an old catalog alive
+        self._statistics = statistics
+        self._variants: BoundedCache[tuple[_Variant, Hashable], _Variant] = BoundedCache(VARIANTS_MAX)
+        self._custom: BoundedCache[Hashable, _Variant] = BoundedCache(CUSTOM_PLANS_MAX)
+        compiled = replace(generic.compiled, run=self._run, run_inline=self._run_inline)
+        self.planned = PlannedStatement(generic.bound, compiled, choose=self._choose)
+
+    def _run(self, state: ExecutionState) -> Iterator[Any]:
+        yield from self._choose(state).run(state)
+
+    def _run_inline(self, state: ExecutionState) -> Batch:
+        return self._choose(state).run_inline(state)
+
+    def _choose(self, state: ExecutionState) -> CompiledPlan:
+        catalog = state.context.catalog
+        if (catalog.database_oid, catalog.version) != self._version:
+            return self._generic.compiled
+        found = self._probed(self._generic, state, catalog)
+        if not found.is_costly or size_of(state.parameters) > CUSTOM_PARAMETER_BYTES_MAX:
+            return found.compiled
+        key = identity(tuple(state.parameters))
+        custom = self._custom.get(key)
+        if custom is None:
+            custom = self._replanned(_with_constants(found.bound, state.parameters), catalog, {}, 0) or self._generic
+            self._custom.put(key, custom)
+        return self._probed(custom, state, catalog).compiled  # its stable expressions are still unknown
+
+    def _probed(self, found: _Variant, state: ExecutionState, catalog: Catalog) -> _Variant:
+        """Follow the outcomes of the probes from a plan to the variant that has none left."""
+        outcomes = tuple([_outcome(values, classify, state) for values, classify in found.tests])
+        if outcomes.count(None) == len(outcomes):
+            return found
+        variant = self._variants.get((found, outcomes))
+        if variant is None:
+            known = {**found.outcomes, **dict(zip(found.probes, outcomes, strict=True))}
+            variant = self._replanned(found.bound, catalog, known, found.depth + 1) or found
+            self._variants.put((found, outcomes), variant)
+        return self._probed(variant, state, catalog) if variant.tests and variant is not found else variant
+
+    def _replanned(
+        self, bound: logical.BoundStatement, catalog: Catalog, outcomes: Mapping[Probe, Hashable], depth: int
     ) -> _Variant | None:
-        """Return another plan of a statement; None if it cannot be compiled, so that the one at hand has to do."""
-        planned.renew_tries()  # planning time says nothing about how long the statement runs
+        """Return another plan of the statement; None if it cannot be compiled, so that the one at hand has to do."""
+        self.planned.renew_tries()  # planning time says nothing about how long the statement runs
         try:
-            return self._variant(bound, catalog, outcomes, depth)
+            return _Variant(bound, catalog, self._statistics, outcomes, depth)
         except SqlError:
             return None
-
-    def _variant(
-        self, bound: logical.BoundStatement, catalog: Catalog, outcomes: Mapping[Probe, Hashable], depth: int
-    ) -> _Variant:
-        probes = Probes(outcomes, PROBES_MAX if ENABLED.plan_variants and depth < DEPTH_MAX else 0)
-        return _Variant(bound, compile_plan(plan(bound, catalog, self._statistics, probes)), probes, depth)
 
 
 def _outcome(
@@ -162,4 +160,4 @@ def _with_constants(bound: logical.BoundStatement, values: Sequence[Any]) -> log
 
 
 OPTIONAL.add(_evaluated)
-PLANNING.add(PlanVariants._replanned)
+PLANNING.add(_Variants._replanned)

@@ -23,7 +23,7 @@ from frontend.gateway.advisory_locks import AdvisoryLocks
 from frontend.gateway.index_builds import IndexBuilds
 from frontend.gateway.journalled_locks import JournalledLocks
 from frontend.gateway.notifications import Notifications
-from frontend.gateway.plan_variants import PlanVariants
+from frontend.gateway.plan_variants import plan_statement
 from frontend.gateway.plans import (
     NO_ARGUMENTS,
     PLANS_MAX,
@@ -276,7 +276,6 @@ class Gateway:
         self.parsed: BoundedCache[str, list[Parsed]] = BoundedCache(PLANS_MAX)
         self.identifiers = IdentifierAllocator(node_id)
         self.statistics = Statistics(view, self.temporary)
-        self.variants = PlanVariants(self.statistics)
         self.sequences = SequenceAllocator(self, monotonic)
         self._scopes: BoundedCache[Any, int] = BoundedCache(10_000)
         self._scope_numbers = count(1)
@@ -474,7 +473,7 @@ class Gateway:
             reason = f'materialized view "{empty}" has not been populated'
             hint = "Use the REFRESH MATERIALIZED VIEW command."
             return PlannedStatement(bound, refuse(plan(bound, catalog, self.statistics), reason, "55000", hint))
-        return self.variants.planned(bound, catalog)
+        return plan_statement(bound, catalog, self.statistics)
 
     def plan_node(
         self, context: PlanningContext, node: syntax.Statement, parameter_types: Sequence[int] = ()

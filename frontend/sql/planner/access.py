@@ -450,6 +450,8 @@ def _is_implied(
         matches = [_match(condition, stripped(part.operand), own) for condition in conditions]
         return any(match is not None and match.kind != "null" for match in matches)
     if isinstance(part, logical.InList | logical.Quantified):
+        if getattr(part.comparison, "operator", "") not in ("=", "<>"):
+            return False  # other operators may tell equal values apart
         operand, direction = part.operand, "="
     elif isinstance(part, logical.Call) and part.operator in (*_FLIPPED, "<>") and len(part.arguments) == 2:
         operand, direction = part.arguments[0], "=" if part.operator == "<>" else part.operator[0]

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from frontend import functions
-from frontend.gateway.plan_variants import PlanVariants
+from frontend.gateway import plan_variants
 from frontend.gateway.plans import LiftedPlan
 from frontend.isolation.transaction import Transaction
 from frontend.sql.binder import bind
@@ -116,7 +116,7 @@ class Engine:
         bound = bind(
             parsed.statement, self.catalog, ("public",), (), registry, self.context, lifted=parsed.lifted is not None
         )
-        planned = PlanVariants(self.statistics).planned(bound, self.catalog)
+        planned = plan_variants.plan_statement(bound, self.catalog, self.statistics)
         lifted = LiftedPlan(planned, parsed.lifted or (), parsed.fixed)
         _, literals = fingerprint(parsed.source)
         return planned.compiled, lifted.parameters(literals or (), self.context)

@@ -197,11 +197,10 @@ def test_few_plans_serve_all_values(oracle: Oracle, tmp_path: Path, monkeypatch:
         return plans[-1]
 
     monkeypatch.setattr(plan_variants, "plan", counted)
-    variants = plan_variants.PlanVariants(engine.statistics)
 
     def planned(text: str) -> Any:
         bound = bind(parse(text)[0].statement, engine.catalog, ("public",), (), registry, engine.context)
-        return variants.planned(bound, engine.catalog)
+        return plan_variants.plan_statement(bound, engine.catalog, engine.statistics)
 
     engine.begin()
     below = planned("SELECT count(*) FROM probed WHERE n <= $1")
