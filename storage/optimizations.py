@@ -28,14 +28,14 @@ class Switches:
         cte_inlining: a WITH query becomes a subquery. It is used once or NOT MATERIALIZED, and is not recursive,
             volatile, locking, writing or MATERIALIZED.
         filter_pushdown: conditions move below projections, joins, groups, windows and set operations. They are not
-            volatile, and only leakproof ones pass a security barrier.
+            volatile, and only leakproof ones pass a security barrier or EXCEPT.
         subquery_joins: EXISTS, IN and their negations in WHERE become semi and anti joins. Only filters of the subquery
-            are correlated; NOT IN has no NULL on either side.
+            are correlated, and then it is not volatile; NOT IN has no NULL on either side.
         anti_joins: `LEFT JOIN … WHERE c IS NULL` becomes an anti join. The test is false for every row of the right
             side.
         outer_join_reduction: an outer join becomes an inner one. A condition above it rejects its null-extended rows.
         implied_conditions: `x = 5` and the join condition `x = y` give `y = 5`. Plain equalities; the join does not
-            preserve the side of `y`.
+            preserve the side of `y`, and its condition cannot tell equal values apart (1.0 and 1.00).
         or_side_conditions: an OR over both sides of a join also filters each side. Every arm restricts that side, which
             the join does not preserve.
         transitive_equalities: `a = b AND b = c` gives `a = c`. Columns of one type in inner joins.
@@ -83,7 +83,7 @@ class Switches:
         lateral_flattening: a LATERAL subquery becomes a plain join. Only its filter and select list are correlated; it
             is not volatile or a security barrier.
         parameterized_subplans: a union, grouping or join runs for each outer row, with the join conditions pushed into
-            it. It is not volatile and has no LIMIT or row locks.
+            it. It is not volatile and has no LIMIT or row locks; the conditions cannot tell equal values apart.
         deduplicated_semi_joins: a semi join becomes an inner join with its distinct right rows. All its conditions are
             plain equalities; neither side is volatile or locks rows.
         inline_plans: compile a plan to a plain function that never yields. Its work is bounded whatever the data.
@@ -92,7 +92,8 @@ class Switches:
         hashed_subqueries: IN (SELECT …) as an expression tests a hash set. The equality agrees with the hash keys of
             its type.
         hashed_lists: a long IN list is a hash set. Its items are constants or parameters, with such an equality.
-        invariant_hoisting: compute an expression once per execution. It has no columns and is not volatile.
+        invariant_hoisting: compute an expression once per execution. It has no columns and is not volatile, and the
+            statement does not call set_config.
         precompiled_patterns: compile a LIKE pattern or regular expression with the plan. It is a valid constant.
         top_n_sort: a sort under a LIMIT drops rows that cannot be among the first. No WITH TIES.
         numeric_cache: reuse decoded values of a numeric column. Equal stored forms decode to identical values.

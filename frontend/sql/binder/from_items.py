@@ -316,7 +316,9 @@ def _bind_join(query: Query, item: syntax.JoinItem) -> Bound:
         extra.append(merged_item)
     if item.alias is not None:
         columns = rename(columns, item.alias, item.position)
-        return join, [NamespaceItem(item.alias.name, columns, None), *extra]
+        aliased = NamespaceItem(item.alias.name, columns, None)
+        aliased.join, join.alias = join, item.alias.name
+        return join, [aliased, *extra]
     for name in inner:
         name.columns_visible = False
     set_lateral(inner, False, True)

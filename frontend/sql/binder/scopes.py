@@ -51,7 +51,21 @@ class Source:
         self.alias = alias
         self.nullable = False
         self.relation_name: str | None = None
+        self._presence: logical.Column | None = None
         query.sources.append(self)
+
+    def presence(self) -> logical.Column:
+        """Return an extra column of a subquery or join that is NULL only where an outer join found no row."""
+        if self._presence is None:
+            self._presence = self.query.column("*", oids.BOOL)
+            self.query.binding.provenance[self._presence.id] = (self, 0)
+        return self._presence
+
+    def _with_presence(self, plan: logical.Plan) -> logical.Plan:
+        if self._presence is None:
+            return plan
+        values = (*map(reference, plan.columns), logical.Constant(type=oids.BOOL, value=True))
+        return logical.Project(columns=(*plan.columns, self._presence), input=plan, expressions=values)
 
     def build(self) -> logical.Plan:
         """The plan node; only after all expressions of the level are bound."""
@@ -226,24 +240,13 @@ class PlanSource(Source):
         self.plan = plan
         self.relation_oid = relation_oid
         self.keeps_locks = False
-        self._presence: logical.Column | None = None
         binding = query.binding
         for place, column in enumerate(plan.columns):
             binding.owners[column.id] = query
             binding.provenance[column.id] = (self, place + 1)
 
-    def presence(self) -> logical.Column:
-        """Return an extra column that is NULL only where an outer join found no row."""
-        if self._presence is None:
-            self._presence = self.query.column("*", oids.BOOL)
-            columns = (*self.plan.columns, self._presence)
-            values = (*map(reference, self.plan.columns), logical.Constant(type=oids.BOOL, value=True))
-            self.plan = logical.Project(columns=columns, input=self.plan, expressions=values)
-            self.query.binding.provenance[self._presence.id] = (self, len(columns))
-        return self._presence
-
     def column_name(self, attribute: int) -> str:
-        return self.plan.columns[attribute - 1].name
+        return self.plan.columns[attribute - 1].name if attribute else "*"
 
     def origin(self, attribute: int) -> tuple[int, int]:
         if self.relation_oid:
@@ -252,7 +255,7 @@ class PlanSource(Source):
         return column.table, column.attribute
 
     def build(self) -> logical.Plan:
-        return self.plan
+        return self._with_presence(self.plan)
 
 
 class RowSource(Source):
@@ -287,8 +290,11 @@ class JoinSource(Source):
         self.right = right
         self.condition: logical.Expression | None = None
 
+    def column_name(self, attribute: int) -> str:
+        return "*"
+
     def build(self) -> logical.Plan:
-        return make_join(self.kind, self.left.build(), self.right.build(), self.condition)
+        return self._with_presence(make_join(self.kind, self.left.build(), self.right.build(), self.condition))
 
 
 def make_join(kind: str, left: logical.Plan, right: logical.Plan, condition: logical.Expression | None) -> logical.Join:
@@ -355,13 +361,14 @@ class NamespaceItem:
         name, schema: the alias, or the table's own name and schema; None for a join without an alias.
         relation_visible: name.column works; columns_visible: a bare column name works.
         lateral_only: visible to LATERAL items only, for now; lateral_ok: and these may really use it.
-        source: what yields the rows, None for joins.
+        source: what yields the rows, None for joins; join: the join, where it has an alias.
         scalar: a function that returns one plain value: its whole row is that value.
     """
 
     __slots__ = (
         "columns",
         "columns_visible",
+        "join",
         "lateral_ok",
         "lateral_only",
         "name",
@@ -386,6 +393,7 @@ class NamespaceItem:
         self.schema = schema
         self.columns = columns
         self.source = source
+        self.join: JoinSource | None = None
         self.scalar = scalar
         self.relation_oid = relation_oid
         self.relation_visible = name is not None
@@ -527,7 +535,7 @@ def whole_row(query: Query, item: NamespaceItem, position: int) -> logical.Expre
     """A reference to the row as one value; NULL where an outer join found no row."""
     if item.scalar:
         return item.columns[0].reference(position)
-    source = item.source
+    source = item.source or item.join
     named = set(source.named) if isinstance(source, TableSource) else set()
     columns = [column.reference(position) for column in item.columns]
     row_type = oids.RECORD
@@ -545,7 +553,7 @@ def whole_row(query: Query, item: NamespaceItem, position: int) -> logical.Expre
     missing: logical.Expression
     if isinstance(source, TableSource):
         missing = logical.NullTest(type=oids.BOOL, operand=reference(source.use(logical.TABLEOID)), negated=False)
-    elif isinstance(source, PlanSource):
+    elif isinstance(source, PlanSource | JoinSource):
         missing = logical.NullTest(type=oids.BOOL, operand=reference(source.presence()), negated=False)
     else:  # no row of a virtual relation is all NULL
         missing = logical.NullTest(type=oids.BOOL, operand=row, negated=False, row=True)

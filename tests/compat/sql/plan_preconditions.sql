@@ -103,6 +103,7 @@ select id, z.* from link left join lateral (select v from big where link.kind='n
 -- A row of NULLs is not a missing row.
 select z::text, count(z) over (), to_json(z) from a left join (select v from a where id=1) z on a.id=1 order by a.id;
 with c as (select null::int x) select c::text, count(*) from a left join c on a.id=1 group by c order by 1;
+select j::text from a left join (a b join a c using (id)) j on a.id=j.id and a.id=1 order by a.id;
 
 -- The keys that an OR has collected are read to the end, also if they go beyond work_mem just then.
 create table wide(id text primary key, k int unique);
