@@ -37,8 +37,6 @@ def bind_aggregate(
         require_distinct_support(query, arguments)
         given = [_without_casts(argument) for argument in arguments]
         for place, key in enumerate(order_by):
-            if key.expression in arguments:
-                continue
             if key.expression in given:
                 sorted_by = arguments[given.index(key.expression)]
                 order_by = (*order_by[:place], replace(key, expression=sorted_by), *order_by[place + 1 :])

@@ -188,7 +188,7 @@ def _agree(given: Any, needed: Any, pairs: list[tuple[logical.Expression, logica
     return type(given) is type(needed) and all(
         _agree(getattr(given, field.name), getattr(needed, field.name), pairs)
         for field in fields(given)
-        if field.compare and field.name != "implicit"  # the catalogue writes casts out
+        if field.compare
     )
 
 
