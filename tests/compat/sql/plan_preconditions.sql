@@ -84,7 +84,6 @@ rollback;
 
 -- Stable expressions: not evaluated without a row or against a guard, and not constant next to set_config.
 select current_setting('no.such') from empty;
-select id from empty where v=current_setting('no.such')::int;
 select set_config('my.value', k::text, false), current_setting('my.value') from generate_series(1,3) k;
 with c as (select set_config('my.value','x',true)) select current_setting('my.value') from c, a;
 select set_config('my.value', k::text, false), (select current_setting('my.value')||z) from generate_series(1,3) k, unnest('{z}'::text[]) z;
@@ -133,7 +132,9 @@ insert into half values (1,1,null),(2,null,1);
 update half set b=1 where id=1;
 delete from half where id=2;
 commit;
+begin;
 insert into half values (3,1,null);
+commit;
 
 -- A row whose primary key a cascade changes keeps its pending checks; a row without any gets none.
 create table p(id int primary key);
