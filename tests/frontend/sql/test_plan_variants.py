@@ -32,15 +32,15 @@ pytestmark = pytest.mark.xdist_group("plan_variants")  # its tables are made onc
 Connections = tuple[psycopg.Connection[Any], psycopg.Connection[Any]]
 
 SCHEMA = r"""
-CREATE TABLE times (id serial PRIMARY KEY, d date, ts timestamp, tz timestamptz);
-INSERT INTO times (d, ts, tz) SELECT day::date + step / 40, day::timestamp + step * interval '30 min',
+CREATE TABLE times (id int PRIMARY KEY, d date, ts timestamp, tz timestamptz);
+INSERT INTO times SELECT 200 * place + step, day::date + step / 40, day::timestamp + step * interval '30 min',
     (day || ' 00:00+00')::timestamptz + step * interval '30 min'
-    FROM unnest('{2021-03-14,2021-11-07,2018-11-04,2011-12-30}'::text[]) day, generate_series(-60, 60) step
-    ORDER BY day, step;
-INSERT INTO times (d, ts, tz) VALUES ('infinity', 'infinity', 'infinity'), ('-infinity', '-infinity', '-infinity'),
-    ('5874897-12-31', '294276-12-31 23:59:59', '294276-12-31 23:59:59+00'), (NULL, NULL, NULL),
-    ('4714-11-24 BC', '4714-11-24 00:00 BC', '4714-11-24 00:00+00 BC');
-INSERT INTO times (d, ts, tz) SELECT NULL, NULL, NULL FROM generate_series(1, 4000);
+    FROM unnest('{2021-03-14,2021-11-07,2018-11-04,2011-12-30}'::text[]) WITH ORDINALITY days (day, place),
+    generate_series(-60, 60) step;
+INSERT INTO times VALUES (1, 'infinity', 'infinity', 'infinity'), (2, '-infinity', '-infinity', '-infinity'),
+    (3, '5874897-12-31', '294276-12-31 23:59:59', '294276-12-31 23:59:59+00'),
+    (4, '4714-11-24 BC', '4714-11-24 00:00 BC', '4714-11-24 00:00+00 BC');
+INSERT INTO times (id) SELECT generate_series(1001, 5000);
 CREATE INDEX ON times (d); CREATE INDEX ON times (ts DESC); CREATE INDEX ON times (tz);
 CREATE TABLE item (id int PRIMARY KEY, a smallint, b int, word text, f real, state text, doc jsonb);
 INSERT INTO item SELECT g, nullif(g % 7, 6), nullif(g % 311, 5), 'w' || g, g / 10.0,
