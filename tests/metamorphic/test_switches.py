@@ -29,6 +29,7 @@ TABLES = """
 create table t (id int primary key, a int, b int, s text, d date, n numeric, tags int[]);
 insert into t select i, i % 500, i % 7, 'v' || i, date '2024-01-01' + i, i % 3, array[i] from generate_series(1, 3000) i;
 create index on t (a); create index on t (s); create index on t using gin (tags);
+create index on t (n) where d > '2032-03-01';
 create table u (id int primary key, a int not null, b int);
 insert into u select i, i, i % 3 from generate_series(1, 20) i;
 analyze t; analyze u
@@ -49,6 +50,16 @@ CHANGES_CODE = {
     "or_side_conditions": "select t.id from t join u using (a) where (t.b = 1 and u.b = 2) or (t.b = 2 and u.b = 1)",
     "transitive_equalities": "select 1 from u x join t on t.b = x.a join u y on y.a = t.b where x.b = 1 and y.b = 2",
     "limit_pushdown": "select * from (select a + 1 from (select a from u order by b, a) q) r limit 2",
+    "negation_pushdown": "select id from t where not a >= 2",
+    "one_time_filters": "select a from u where now() > '2001-01-01'",
+    "early_stop": "select id from t order by s limit 2 for update",
+    "repeated_limits": "select s from t union all select s from t order by 1 limit 2",
+    "converted_keys": "select id from t where s ^@ 'v123'",
+    "compound_bounds": "select a from t where a in (1, 2) order by a limit 2",
+    "implied_predicates": "select id from t where d > '2032-03-10'",
+    "parameterized_subplans": "select c from u join (select a, count(*) c from t group by a) g using (a) where id = 1",
+    "deduplicated_semi_joins": "select id from t where a in (select b from u)",
+    "plan_variants": "select id from t where a > 498 + length(current_schema) * 0",
     "primary_key_scans": "select a from t where id = 1",
     "index_scans": "select id from t where a = 1",
     "list_scans": "select a from t where id in (1, 2)",
@@ -101,7 +112,7 @@ WITNESSES = {
     "clustered_keys": ("not row_finder", "truncate c", "select b from c where id = 1"),
     "late_keys": ("not rewrite_rows", "alter table c drop constraint c_pkey", "alter table c add primary key (b)"),
     "recent_writes": ("not RecentVersions._forget", "update c set b = 0 where id = 1"),
-    "row_cache": ("ReadCache._count", "select b from t where id in (2501, 2502)"),
+    "row_cache": ("ReadCache._count", "select b from t where id in (2701, 2702)"),
     "range_cache": ("ReadCache._count", "select 1 from c where a = 1 limit 1"),
     "index_pages": ("EntryScan.fetch", "select b from c where a = 1"),
     "column_pages": ("ColumnScan.fetch", "select sum(b) from c"),
@@ -111,6 +122,7 @@ WITNESSES = {
     "partial_catalogs": ("_objects_for", "select attname from pg_attribute where attrelid = 'c'::regclass"),
     "literal_lifting": ("Gateway._plan_lifted", "select b from c where id = 1"),
     "plan_cache": ("not Gateway._plan_lifted", "select b from c where id = 1"),
+    "custom_plans": ("_with_constants", "select count(*) from t, t v, t w where now() < '2001-01-01'"),
     "bulk_values": ("literal_rows", "insert into c values " + ", ".join(f"({i}, 1, 1)" for i in range(2001, 2300))),
     "extended_fast_path": (
         "PreparedSegment.take_plan",
