@@ -28,6 +28,7 @@ TABLES = ("t0", "t1", "t2", "t3")
 LOG = TABLES[-1]
 ROWS_MAX = 2000
 STEPS = 80
+KEYED_STEPS = 16
 
 COLUMNS = {
     Column("id", "key"): "int",
@@ -119,6 +120,8 @@ class Histories(Queries):
             yield from self._next()
         yield Step("commit")
         yield Step("reset role")
+        for _ in range(KEYED_STEPS):
+            yield from self._keyed()
         yield from (Step(f"select * from {table}") for table in TABLES)
 
     def _observe(self) -> None:
@@ -253,6 +256,25 @@ class Histories(Queries):
             VALUE.sub(lambda found: values[found[0]], sql) for sql in (step.template, step.undefined_if)
         )
         return [replace(step, template=template, undefined_if=undefined_if)] * self.pick(1, 1, 2)
+
+    def _keyed(self) -> list[Step]:
+        """Return a statement whose outer queries do nothing but look rows up by key, which has its own fast paths."""
+        self._observe()
+        small = [table for table in TABLES if self._sizes[table] < 100] or TABLES
+        table, changed = self.pick(*small), self.pick(*_PLAIN_COLUMNS[:2])
+        target, scope = self._target(table, changed)
+        if self.chance(0.5) or not scope.may_nest:
+            sql = f"select r.* from {target} as r where {self.lookup(scope, Column('r.id', 'key'))}"
+            return [Step(sql, prepared=self.chance(0.4))]
+        other = self._table(self.pick(*small))
+        inner = scope.nested().joined("k", other)
+        if inner.repeats > WORK_MAX:
+            return []
+        # The key may depend on the updated row, but not on the rows that it looks up.
+        key = self.scalar(replace(inner, local=()), "key")
+        value = f"(select max(k.{self.pick('a', 'b', 'g')}) from {other.name} as k where k.id = {key})"
+        sql = f"update {target} as r set {changed.sql} = {value} returning r.id, r.{changed.sql}"
+        return [Step(sql, many_rows=True, prepared=self.chance(0.4))]
 
     # ── DML ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
