@@ -7,6 +7,7 @@ import faulthandler
 import gc
 import importlib
 import json
+import logging
 import os
 import signal
 import sys
@@ -63,6 +64,8 @@ def start(config_file: Path | None, **flags: Any) -> None:
         raise click.ClickException(str(error)) from error
     logs.configure(config.log_level, config.log_format, audits=config.audit_log)
     optimizations.turn_off(config.optimizations_off)
+    if config.optimizations_off:
+        logging.getLogger(__name__).warning("optimizations are off: %s", ", ".join(config.optimizations_off))
     optimizations.check_plans = config.check_plans
     faulthandler.enable()  # a fault in C code says where it was
     stacks.offer()

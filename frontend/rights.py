@@ -362,7 +362,10 @@ def could_read(principal: Principal, catalog: Catalog, table: Table, columns: It
 
 def history_denied(kind: str, name: str) -> SqlError:
     """Return the error (42501) for a role that lacks the HISTORY privilege."""
-    hint = "The owner can GRANT HISTORY on a table or view. Members of pg_read_all_history have it on everything."
+    hint = (
+        "The owner can GRANT HISTORY on a table or view, and on the tables that its policies read. "
+        "Members of pg_read_all_history have it on everything."
+    )
     return SqlError("42501", f"permission denied to read the history of {kind} {name}", hint=hint)
 
 

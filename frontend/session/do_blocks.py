@@ -105,12 +105,13 @@ def _is_lost(client: Client, error: SqlError) -> bool:
 class _Execution:
     """One run of a body."""
 
-    __slots__ = ("_client", "_command", "_located", "_restorers", "_variables")
+    __slots__ = ("_caught", "_client", "_command", "_located", "_restorers", "_variables")
 
     def __init__(self, client: Client, command: Command) -> None:
         self._client = client
         self._command = command
         self._located: SqlError | None = None  # whose CONTEXT says where it was
+        self._caught: SqlError | None = None  # the error of the innermost running handler
         self._restorers: dict[Hashable, Callable[[], None]] = {}
         self._variables: dict[str, syntax.Expression] = {"found": _boolean(False)}
 
@@ -160,17 +161,19 @@ class _Execution:
             if handler is None or _is_lost(self._client, error):
                 raise
             transaction.rollback_to(_SAVEPOINT)
-            caught, about_error = handler, {"sqlstate": _text(error.sqlstate), "sqlerrm": _text(error.message)}
+            caught = error
         else:
             return
         finally:  # also where the body is going to run again
             if len(transaction.savepoints) > 1:
                 transaction.release(_SAVEPOINT)
-        outer = self._variables
-        self._variables = outer | about_error
+        outer, outer_caught = self._variables, self._caught
+        self._variables = outer | {"sqlstate": _text(caught.sqlstate), "sqlerrm": _text(caught.message)}
+        self._caught = caught
         try:
-            yield from self.statements(caught.statements)
+            yield from self.statements(handler.statements)
         finally:
+            self._caught = outer_caught
             self._variables = outer | {"found": self._variables["found"]}
 
     def _with_variables(self, node: Statement) -> Statement:
@@ -198,6 +201,11 @@ class _Execution:
             yield from self._if(statement)
         elif isinstance(statement, procedural.Raise):
             yield from self._raise(statement)
+        elif isinstance(statement, procedural.Reraise):
+            self._located = self._caught  # it keeps the CONTEXT of the statement that failed
+            raise self._caught or SqlError(
+                "0Z002", "RAISE without parameters cannot be used outside an exception handler"
+            )
 
     def _run(self, parsed: Parsed, *, discards: bool = False, dynamic: bool = False) -> Steps:
         """Run one SQL statement. A `dynamic` one comes from EXECUTE: it sees no variables and does not set FOUND."""
@@ -315,7 +323,7 @@ def _handler(block: procedural.Block, error: SqlError) -> procedural.Handler | N
 
 
 def _where(statement: procedural.Statement) -> str:
-    kinds = {"Run": "SQL statement", "Raise": "RAISE", "Execute": "EXECUTE", "If": "IF"}
+    kinds = {"Run": "SQL statement", "Raise": "RAISE", "Reraise": "RAISE", "Execute": "EXECUTE", "If": "IF"}
     kind = kinds.get(type(statement).__name__, "statement block")
     if isinstance(statement, procedural.Run) and statement.discards:
         kind = "PERFORM"

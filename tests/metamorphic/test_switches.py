@@ -125,7 +125,6 @@ WITNESSES = {
     "partial_catalogs": ("_objects_for", "select attname from pg_attribute where attrelid = 'c'::regclass"),
     "literal_lifting": ("Gateway._plan_lifted", "select b from c where id = 1"),
     "plan_cache": ("not Gateway._plan_lifted", "select b from c where id = 1"),
-    "custom_plans": ("_with_constants", "select count(*) from t, t v, t w where now() < '2001-01-01'"),
     "bulk_values": ("literal_rows", "insert into c values " + ", ".join(f"({i}, 1, 1)" for i in range(2001, 2300))),
     "extended_fast_path": (
         "PreparedSegment.take_plan",

@@ -71,6 +71,10 @@ class Raise(Statement, frozen=True):
     arguments: list[Parsed]
 
 
+class Reraise(Statement, frozen=True):
+    """RAISE without arguments: raises the error that the enclosing handler caught."""
+
+
 class Handler(msgspec.Struct, frozen=True):
     """`sqlstates` None: OTHERS."""
 
@@ -206,7 +210,7 @@ class _Body(Cursor):
                 raise unsupported(f"EXECUTE … {end.upper()} in DO")
             return Execute(line, text)
         if self.take("raise"):
-            return self.raising(line)
+            return Reraise(line) if self.take(";") else self.raising(line)
         parsed = self.sql(";")[0]
         if self._has_into(first):
             raise unsupported("INTO in DO")
@@ -234,7 +238,7 @@ class _Body(Cursor):
         if severity is not None:
             self.advance()
         if self.type != "STRING":
-            raise unsupported("RAISE without a message in DO")
+            raise unsupported("RAISE of a condition name or SQLSTATE in DO")
         message = self.string()
         arguments: list[Parsed] = []
         end = self.word

@@ -32,3 +32,9 @@ DO $$ BEGIN PERFORM found FROM last_error; EXCEPTION WHEN ambiguous_column THEN 
 DO $$ BEGIN PERFORM e.found, id AS found FROM last_error e, t ORDER BY found; UPDATE last_error SET found = false; CREATE INDEX ON last_error ((NOT found)); END $$;
 -- diverges: PostgreSQL lets a handler catch 0A000
 DO $$ BEGIN PERFORM count(DISTINCT id) OVER () FROM t; EXCEPTION WHEN feature_not_supported THEN NULL; END $$;
+-- RAISE without arguments raises the error of the innermost running handler again.
+DO $$ begin perform 1; exception when others then raise; end $$;
+DO $$ begin perform 1 / 0; exception when others then raise notice 'failed'; raise; end $$;
+DO $$ begin perform 1 / 0; exception when others then begin perform 'x'::text::int; exception when others then null; end; raise; end $$;
+DO $$ begin begin perform 1 / 0; exception when others then raise; end; exception when division_by_zero then raise notice '%', sqlerrm; end $$;
+DO $$ begin begin perform 1 / 0; exception when others then null; end; raise; end $$;
