@@ -119,7 +119,7 @@ WITNESSES = {
     "column_pages": ("ColumnScan.fetch", "select sum(b) from c"),
     "batched_reads": ("VersionedStore._get_ascending", "select b from c where a = 1"),
     "row_hints": ("row_finder", "select b from c where id = 1"),
-    "row_counts": ("not NearScan.fetch", "select count(*) from c"),
+    "row_counts": ("View._rows_at", "select count(*) from c"),
     "plan_variants": ("PlanVariants._choose", "select id from t where %s::int is null or id = 5"),
     "custom_plans": ("_with_constants", "select count(*) from t x join t y on x.b < y.b where x.id + %s < 0"),
     "partial_catalogs": ("_objects_for", "select attname from pg_attribute where attrelid = 'c'::regclass"),
@@ -162,7 +162,8 @@ class TracedNode:
         sources: list[str] = []
 
         def note(frame: FrameType, event: str, argument: object) -> None:
-            if event == "call":
+            # Sessions run in callbacks; tasks are the background work of the node.
+            if event == "call" and asyncio.current_task(self.loop) is None:
                 called.add(frame.f_code.co_qualname)
                 if frame.f_code is Module.execute.__code__:
                     sources.append(frame.f_locals["self"].source())
@@ -182,7 +183,10 @@ class TracedNode:
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TracedNode]:
-    traced = TracedNode(str(tmp_path_factory.mktemp("switches")))
+    with pytest.MonkeyPatch.context() as patch:
+        # New statistics would change plans between two runs.
+        patch.setattr(Node, "_analyze", lambda *_: asyncio.Event().wait())
+        traced = TracedNode(str(tmp_path_factory.mktemp("switches")))
     yield traced
     traced.close()
 
