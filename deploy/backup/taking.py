@@ -112,6 +112,8 @@ class Taker:
         self._place: Place | None = None  # behind the last event that was written here
         self._is_known = True  # to be the database that the target has; only a node that runs can say
         self._agree_on_database()
+        self._timelines = _decode_mark(target).timelines
+        self._require_timeline()
         self._look()
 
     def _agree_on_database(self) -> None:
@@ -134,6 +136,19 @@ class Taker:
         elif mark.database != database:
             raise OtherHistory(
                 f"{self._target} holds the backup of {mark.database!r}, and this is {database!r}: it needs a target of its own, also if it was restored from that one"
+            )
+
+    def _require_timeline(self) -> None:
+        """Raise OtherHistory for a restored directory, also if no node runs there or it was restored under `--follow`.
+
+        A restore takes its timelines from the mark. With events of another timeline in the target, it would take that
+        timeline's slots and webhooks for its own.
+        """
+        own = self._reader.timelines()
+        if own != self._timelines:
+            raise OtherHistory(
+                f"{self._target} holds the backup of another timeline ({self._timelines.number}) than "
+                f"{self._directory} ({own.number}): a restored database needs a target of its own"
             )
 
     def _agree_on_recipients(self, items: Sequence[Item]) -> None:
@@ -235,6 +250,7 @@ class Taker:
         return place
 
     def _put(self, piece: Piece, begin: Place, end: Place) -> None:
+        self._require_timeline()
         if not self._target.recipients:
             self._agree_on_recipients(())  # another member may have turned encryption on
         piece = piece._replace(name=piece_name(piece, self._target.suffix))
@@ -301,6 +317,7 @@ class Taker:
             finally:
                 view.close()
             folder = base_folder(position, commit_ts, time.time_ns())
+            self._require_timeline()
             self._agree_on_recipients(())
             files, suffix = [], self._target.suffix
             for file in sorted(path.iterdir()):

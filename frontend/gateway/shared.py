@@ -170,8 +170,8 @@ class OpenBlock(Protocol):
         """The oldest that it, or a cursor in it, still reads at."""
 
     @property
-    def exported(self) -> tuple[int, ...]:
-        """The journal positions of the snapshots that it has exported."""
+    def exported(self) -> tuple[tuple[int, int], ...]:
+        """(database OID, journal position) of each snapshot that it has exported."""
 
 
 class OpenSession(Protocol):

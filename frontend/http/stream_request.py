@@ -28,6 +28,7 @@ TABLES_MAX = 1000
 PARAMETERS = {
     "database": "whose changes; `postgres` if it is not said",
     "from": "what the consumer has: a cursor, LSN, position or time, `now` or `beginning`",
+    "timeline": "that a position in `from` belongs to; 1 if it is not given",
     "tables": "names, separated by commas; without a schema in `public`",
     "operations": "of insert, update, delete, truncate, message",
     "snapshot": "true: first all rows of the tables",
@@ -43,6 +44,7 @@ class StreamRequest(NamedTuple):
     """The parameters, see `PARAMETERS`. `tables`: None for all."""
 
     begin: str
+    timeline: int
     tables: frozenset[TableName] | None
     operations: frozenset[int]
     messages: bool
@@ -69,6 +71,7 @@ def parse_request(query: Mapping[str, str], names: list[str], last_event_id: str
     operations, messages = _operations(query.get("operations"))
     return StreamRequest(
         last_event_id or query.get("from", "now"),
+        _timeline(query),
         parse_tables(query["tables"]) if "tables" in query else None,
         operations,
         messages,
@@ -95,6 +98,21 @@ def _operations(text: str | None) -> tuple[frozenset[int], bool]:
     numbers = {word: number for number, word in enumerate(WORDS) if number in OPERATIONS}
     chosen = {_choice("operations", word, {**numbers, "message": -1}) for word in text.split(",")}
     return frozenset(chosen - {-1}), -1 in chosen
+
+
+def _is_number(text: str) -> bool:
+    return text.isascii() and text.isdigit()
+
+
+def _timeline(query: Mapping[str, str]) -> int:
+    text = query.get("timeline")
+    if text is None:
+        return 1
+    if not _is_number(query.get("from", "")):
+        raise _invalid("timeline applies only to a position in from", "A cursor or LSN identifies its timeline.")
+    if not _is_number(text) or len(text) > 9 or not int(text):
+        raise _invalid(f'timeline is "{text}"', "It is a number from 1, as pg_control_checkpoint() reports it.")
+    return int(text)
 
 
 def _seconds(text: str | None) -> float:
@@ -129,18 +147,17 @@ class Begin(NamedTuple):
     before: Moment
 
 
-def find_begin(tail: Tail, text: str, now_us: int, *, snapshot: bool, is_current: bool) -> Begin:
+def find_begin(tail: Tail, wanted: StreamRequest, now_us: int, *, is_current: bool) -> Begin:
     """The place that `from` names.
 
     Args:
         now_us: µs since the Unix epoch.
-        snapshot: one of the place is wanted, so that it has to be between two transactions.
         is_current: this node has everything that a client can have heard of.
 
     Raises:
         Refusal: 22023, there is none, or it lies ahead or on another timeline; 57P03, this node may not have it yet; 72000, what follows is not retained.
     """
-    log = tail.log
+    log, text = tail.log, wanted.begin
     newest_lsn = log.lsn  # has the log take in what waits for it
     cursor: Cursor | None = None
     try:
@@ -159,7 +176,7 @@ def find_begin(tail: Tail, text: str, now_us: int, *, snapshot: bool, is_current
             if cursor.lsn > newest_lsn:
                 raise _ahead(text, f"the newest LSN is {format_lsn(newest_lsn)}", is_current)
             position = position_behind(log, max(cursor.lsn + 1, FIRST_LSN + log.timelines.offset))
-        elif text.isascii() and text.isdigit():
+        elif _is_number(text):
             if len(text) > 18 or int(text) > log.position:
                 raise _ahead(f"position {text}", f"the newest is {log.position}", is_current)
             position = int(text) + 1
@@ -170,7 +187,14 @@ def find_begin(tail: Tail, text: str, now_us: int, *, snapshot: bool, is_current
         before = _moment_before(tail, position)
     except IndexError:
         raise not_retained(tail) from None
-    if cursor is None or cursor.lsn < before.lsn or (snapshot and not cursor.table):
+    if _is_number(text) and not log.timelines.shares(wanted.timeline, before.lsn + 1):
+        raise _invalid(
+            f"position {text} of timeline {wanted.timeline} is not in the history of this database, "
+            f"which is on timeline {log.timelines.number}",
+            "If the position is from before a restore, discard the consumer's data and start again with snapshot=true. "
+            f"If it is from this database as it is now, add timeline={log.timelines.number}.",
+        )
+    if cursor is None or cursor.lsn < before.lsn or (wanted.snapshot and not cursor.table):
         cursor = Cursor(before.lsn)
     return Begin(position, cursor, before)
 

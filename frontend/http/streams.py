@@ -155,7 +155,7 @@ class Stream:
         self._heartbeat_seconds = wanted.heartbeat_seconds
         self._selection = Selection(tail.view, reader, wanted.tables, wanted.operations, messages=wanted.messages)
         now_us = time.time_ns() // 1000
-        begin = find_begin(tail, wanted.begin, now_us, snapshot=wanted.snapshot, is_current=is_current)
+        begin = find_begin(tail, wanted, now_us, is_current=is_current)
         self._snapshot_ts = max(begin.before.commit_ts, tail.view.horizon)
         self._relations = Relations(tail.view.catalogs_at(self._snapshot_ts))
         try:
@@ -327,7 +327,7 @@ class Stream:
         moment, cursor = self._moment, self._cursor
         catalog = self._relations.catalogs.of(self.reader.database) or Catalog({}, 0)
         self._selection.move_to(self._relations.catalogs)
-        relations = list(filter(None, map(self._selection.visible, self._relations.by_oid.values())))
+        relations = self._selection.snapshot_relations(self._relations.by_oid.values())
         snapshot = TableSnapshot(self._tail, self._snapshot_ts, relations, cursor.table, cursor.key)
         while True:
             try:

@@ -101,7 +101,7 @@ class Copies:
         self._bytes_max = bytes_max
         self._next_at = 0.0
         self._stopped: deque[Copy] = deque()
-        self._unread: set[Copy] = set()  # their clients do not read what they say, so they do not work
+        self._blocked: set[Copy] = set()  # they wait for their client or for another session
         self._queue: dict[TaskRunner, int] = {}  # in order of arrival, with the OID of each one's role
 
     # ── may one be made? ───────────────────────────────────────────────────────────────────────────────────────────
@@ -116,7 +116,7 @@ class Copies:
 
     def _full(self, roles: Iterable[int]) -> set[int]:
         """Return those of the roles for which no further worker may run now."""
-        working = Counter([copy.role for copy in self.running - self._unread if not copy.is_stopped])
+        working = Counter([copy.role for copy in self.running - self._blocked if not copy.is_stopped])
         is_full = working.total() >= self._copies_max
         return {role for role in roles if is_full or working[role] >= self._share}
 
@@ -257,20 +257,23 @@ class Copies:
         if self.inside is not None:
             self.inside.finish(end)
 
-    def set_unread(self, copy: Copy, is_unread: bool) -> None:
-        """Clients that do not read must not keep the others from copies: theirs do not count meanwhile."""
-        if is_unread:
-            self._unread.add(copy)
+    def set_blocked(self, copy: Copy, is_blocked: bool) -> None:
+        """Note whether a worker waits for its client to read, or for another session. Meanwhile it takes no place.
+
+        Otherwise the holder of a lock could wait for a place that the waiters for that lock occupy.
+        """
+        if is_blocked:
+            self._blocked.add(copy)
             self._call_next()
         else:
             if not copy.is_stopped and self._full([copy.role]):  # its place was given away meanwhile
                 self._stop(copy)
-            self._unread.discard(copy)
+            self._blocked.discard(copy)
 
     def forget(self, copy: Copy) -> None:
         """The process has ended."""
         self.running.discard(copy)
-        self._unread.discard(copy)
+        self._blocked.discard(copy)
         if copy in self._stopped:
             self._stopped.remove(copy)
         self._call_next()
@@ -349,10 +352,10 @@ class Copy:
                     if (
                         connection.write_paused
                     ):  # before it, not after: the client need not have read the last row for the statement to end
-                        self._copies.set_unread(self, True)
+                        self._copies.set_blocked(self, True)
                         while connection.write_paused:
                             yield WRITABLE
-                        self._copies.set_unread(self, False)
+                        self._copies.set_blocked(self, False)
                     for part in parts:
                         connection.send(part)
                     parts = []
@@ -444,7 +447,7 @@ class Copy:
             answer = True, None
         elif verb == "wait":
             method, *rest = arguments
-            answer = yield from _sleeping(getattr(self._session.context.system, method)(*rest))
+            answer = yield from self._sleeping(getattr(self._session.context.system, method)(*rest))
         else:
             answer = _answer_of(partial(getattr(self, f"_do_{verb}"), *arguments))
         for packet in packets.packets_of(packets.ANSWER, answer):
@@ -454,6 +457,25 @@ class Copy:
                     break
                 except BlockingIOError:  # the copy has not read the ones before
                     yield Sleep(REAP_SECONDS)
+
+    def _sleeping(self, waiting: Generator[float, None, Any]) -> Generator[Signal, None, tuple[bool, Any]]:
+        """The answer of something that waits; its seconds become signals of the session's task."""
+        is_blocked = False
+        try:
+            while True:
+                is_right, value = _answer_of(lambda: next(waiting))
+                if not is_right:
+                    return False, value
+                if not is_blocked:
+                    is_blocked = True
+                    self._copies.set_blocked(self, True)
+                yield Sleep(value)
+        except StopIteration as end:
+            return True, end.value
+        finally:
+            waiting.close()
+            if is_blocked and self._open:
+                self._copies.set_blocked(self, False)
 
     def _do_transaction_ids(self, count: int) -> range:
         ids = self._copies.transaction_ids
@@ -531,20 +553,6 @@ class Copy:
             raise packets.out_of_memory()
         logger.error("copy %d of the node has ended with status %s", self._process, self._status)
         raise SqlError("XX000", f"internal error: the process that ran this statement ended with status {self._status}")
-
-
-def _sleeping(waiting: Generator[float, None, Any]) -> Generator[Signal, None, tuple[bool, Any]]:
-    """The answer of something that waits; its seconds become signals of the session's task."""
-    try:
-        while True:
-            is_right, value = _answer_of(lambda: next(waiting))
-            if not is_right:
-                return False, value
-            yield Sleep(value)
-    except StopIteration as end:
-        return True, end.value
-    finally:
-        waiting.close()
 
 
 def _answer_of(call: Callable[[], Any]) -> tuple[bool, Any]:

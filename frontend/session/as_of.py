@@ -91,10 +91,11 @@ def begin_at_position(context: SessionContext, position: int) -> Generator[Signa
     """Import the snapshot at a journal position (SET TRANSACTION SNAPSHOT).
 
     Any client can make up a snapshot's name, so this reads the past, unless the transaction that exported the snapshot
-    is still open on this node.
+    is still open on this node and in this database.
     """
     clause = syntax.AsOf(kind="position", argument=syntax.Constant(kind="integer", value=str(position)))
-    if any(position in session.block.exported for session in context.gateway.sessions):
+    wanted = context.catalog.database_oid, position
+    if any(wanted in session.block.exported for session in context.gateway.sessions):
         enter(context, _snapshot(context, clause, position), is_past=False)
     else:
         yield from begin(context, clause)
@@ -108,6 +109,8 @@ def enter(context: SessionContext, snapshot: int, *, is_past: bool = True) -> No
         return
     if context.block.has_unstarted_plan():  # its names and privileges were checked for the present
         raise _has_snapshot()
+    if context.block.savepoints:  # the end of the savepoint would undo READ ONLY, but not the snapshot
+        raise SqlError("25001", "AS OF and SET TRANSACTION SNAPSHOT must not be called in a subtransaction")
     if context.block.in_block:
         context.set_setting("transaction_read_only", "on", True)
     context.block.as_of = snapshot

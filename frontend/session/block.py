@@ -134,7 +134,7 @@ class TransactionBlock:
         is_committing: a COMMIT is under way; if it fails the block is over.
         as_of: the snapshot that AS OF has fixed, None where it has not.
         is_past: the client chose that snapshot freely, so the HISTORY privilege applies.
-        exported: the journal positions that pg_export_snapshot() has returned in this transaction.
+        exported: (database OID, journal position) of each snapshot that this transaction has exported.
         may_begin_again: the last COMMIT was refused for a reason that another try may not meet.
         counts: what sessions have done in this database.
         has_participants: whether one of `participants` has something to do at the end (`join`).
@@ -196,7 +196,7 @@ class TransactionBlock:
         self.is_committing = False
         self.as_of: int | None = None
         self.is_past = False
-        self.exported: tuple[int, ...] = ()
+        self.exported: tuple[tuple[int, int], ...] = ()
 
     # ── snapshot and schema ────────────────────────────────────────────────────────────────────────────────────────
 
@@ -421,8 +421,6 @@ class TransactionBlock:
             bytes_max=self._gateway.transaction_bytes_max,
             overflow=self._gateway.overflow,
         )
-        if self.savepoints:
-            self.transaction.mark()
 
     def current_draft(self) -> CatalogDraft:
         """The transaction's draft of the catalog, made now if there is none; DDL works on it."""

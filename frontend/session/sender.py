@@ -77,7 +77,7 @@ class Sender:
             binary=options.binary,
             messages=options.messages,
             newest=lambda: context.block.newest.catalog,
-            permit=Permission(tail.view, slot.database, lambda: context.session_role_oid).require,
+            permission=Permission(tail.view, slot.database, lambda: context.session_role_oid),
         )
         self._follower: Follower | None = None
         self._start = start

@@ -177,7 +177,7 @@ class SlotFunctions:
             binary=options.binary,
             messages=options.messages,
             newest=lambda: context.block.newest.catalog,
-            permit=permission.require,
+            permission=permission,
         )
         rows: list[ChangeRow] = []
         counters = self._slots.counters[slot.name]
@@ -216,6 +216,7 @@ class SlotFunctions:
         if block.savepoints:
             raise SqlError("25001", "cannot export a snapshot from a subtransaction")
         position = position_after(self._session.tail.log, block.current().snapshot) - 1
-        if not block.is_past and position not in block.exported:
-            block.exported, block.is_used = (*block.exported[-EXPORTED_MAX:], position), True
+        exported = self._session.database, position
+        if not block.is_past and exported not in block.exported:
+            block.exported, block.is_used = (*block.exported[-EXPORTED_MAX:], exported), True
         return snapshot_name(position)

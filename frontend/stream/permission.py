@@ -11,8 +11,8 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 from frontend.access_lists import HISTORY
-from frontend.rights import Principal, could_read, denied, history_denied, may_tell
-from storage.catalog import Schema, Table
+from frontend.rights import Principal, could_read, denied, earlier_principal, history_denied, may_tell
+from storage.catalog import READ_ALL_DATA_ROLE_OID, Role, Schema, Table
 
 if TYPE_CHECKING:
     from frontend.stream.changes import Part
@@ -38,6 +38,20 @@ def could_follow(
     found = [(catalog, catalog.objects.get(relation.oid)) for catalog in catalogs if catalog is not None]
     answers = [could_read(principal, catalog, table, columns) for catalog, table in found if isinstance(table, Table)]
     return bool(answers) and all(answers)
+
+
+def reads_messages(principal: Principal) -> bool:
+    """Check whether the role may read the messages of pg_logical_emit_message."""
+    role = principal.catalog.objects.get(principal.role)
+    return principal.has_rights_of(READ_ALL_DATA_ROLE_OID) or (isinstance(role, Role) and role.replication)
+
+
+def could_read_messages(principal: Principal, part: Part) -> bool:
+    """Check whether the role could read messages when a transaction committed, or may read all history."""
+    if principal.reads_all_history:
+        return True
+    earlier = earlier_principal(principal, part.catalog)
+    return earlier is not None and reads_messages(earlier)
 
 
 class Permission:
@@ -76,3 +90,9 @@ class Permission:
             ):
                 raise history_denied("table", relation.name)
             self._permitted.add(relation)
+
+    def require_messages(self, part: Part) -> None:
+        """Raise 42501 unless the role may see the messages of a transaction."""
+        catalog = self._newest.catalog
+        if not could_read_messages(Principal(catalog, self._role()), part):
+            raise history_denied("database", catalog.database.name)

@@ -15,6 +15,7 @@ from struct import Struct
 from typing import Any, NamedTuple
 
 from frontend.stream.changes import Change, Operation, Part, Row
+from frontend.stream.permission import Permission
 from frontend.stream.publications import Publications, PublishedTable
 from frontend.stream.relations import StreamedRelation
 from frontend.stream.text import value_encoder
@@ -84,8 +85,7 @@ class PgOutput:
         messages: with those of pg_logical_emit_message.
         newest: the catalog as it is now. A publication that is younger than a transaction publishes nothing of it; one that there is not now either is
             an error.
-        permit: called with a table, the attribute numbers of the columns to be sent, and the transaction, before
-            anything of them is sent; raises SqlError.
+        permission: of the consumer; asked before anything of a transaction is sent.
     """
 
     def __init__(
@@ -93,13 +93,13 @@ class PgOutput:
         names: Sequence[str],
         *,
         newest: Callable[[], Catalog],
-        permit: Callable[[StreamedRelation, tuple[int, ...], Part], None],
+        permission: Permission,
         binary: bool = False,
         messages: bool = False,
     ) -> None:
         self._names = tuple(names)
         self._newest = newest
-        self._permit = permit
+        self._permission = permission
         self._format = int(binary)
         self._messages = messages
         self._known: dict[int, StreamedRelation] = {}
@@ -118,7 +118,9 @@ class PgOutput:
         if encoded is None:
             encoded = part.encoded[key] = self._encode(part)
         for relation, columns in encoded.relations.items():
-            self._permit(relation, columns, part)
+            self._permission.require(relation, columns, part)
+        if self._messages and part.messages:
+            self._permission.require_messages(part)
         if not (part.more or part.number):
             return encoded.whole and self._with_relations(part, encoded)
         begins = not self._open and bool(encoded.whole)

@@ -7,16 +7,16 @@ cursor, so without HISTORY it does not get columns that have been dropped since.
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 
 from frontend.access_lists import access_of
 from frontend.errors import SqlError
 from frontend.memberships import LoggedIn
-from frontend.rights import Principal, denied, earlier_principal, history_denied, is_secured
+from frontend.rights import Principal, denied, history_denied, is_secured
 from frontend.sql.parser.cursor import Cursor
 from frontend.sql.parser.dialect import tokenize
 from frontend.stream.changes import Change, Definition, Message, Operation, Part, TableName
-from frontend.stream.permission import could_follow, has_history
+from frontend.stream.permission import could_follow, could_read_messages, has_history, reads_messages
 from frontend.stream.relations import StreamedRelation
 from storage.catalog import READ_ALL_DATA_ROLE_OID, Catalog, Role, Schema, Table
 from storage.catalogs import Catalogs
@@ -40,11 +40,6 @@ def parse_tables(text: str) -> frozenset[TableName]:
         if len(name) > 2:
             raise SqlError("22023", f"tables: {'.'.join(name)} has more than a schema and a name")
     return frozenset([("public", name[0]) if len(name) == 1 else (name[0], name[1]) for name in names])
-
-
-def _reads_messages(principal: Principal) -> bool:
-    role = principal.catalog.objects.get(principal.role)
-    return principal.has_rights_of(READ_ALL_DATA_ROLE_OID) or (isinstance(role, Role) and role.replication)
 
 
 class Selection:
@@ -100,7 +95,7 @@ class Selection:
         role = catalog.objects.get(self._role)
         if not isinstance(role, Role) or not role.login:
             raise SqlError("28000", "the role of this login was dropped, or is not permitted to log in any more")
-        self._messages = self._wants_messages and _reads_messages(principal)
+        self._messages = self._wants_messages and reads_messages(principal)
         given = [relation for relation, is_shown in self._shown.items() if is_shown]
         self._shown, self._visible = {}, {}
         for relation in given:
@@ -136,12 +131,19 @@ class Selection:
 
     def messages(self, part: Part) -> list[Message]:
         """Return the messages of a part that the consumer gets."""
-        if not self._messages:
-            return []
-        if self._principal.reads_all_history:
-            return part.messages
-        earlier = earlier_principal(self._principal, part.catalog)
-        return part.messages if earlier is not None and _reads_messages(earlier) else []
+        return part.messages if self._messages and could_read_messages(self._principal, part) else []
+
+    def snapshot_relations(self, relations: Iterable[StreamedRelation]) -> list[StreamedRelation]:
+        """Return the tables of a snapshot as the consumer gets them, after `move_to`.
+
+        Raises:
+            SqlError: 42501, as `changes`, or a key column is hidden: the cursors of a snapshot contain the rows' keys.
+        """
+        found = list(filter(None, map(self.visible, relations)))
+        for relation in found:
+            if not {column.number for column in relation.columns}.issuperset(relation.table.row_key):
+                raise history_denied("table", relation.name)
+        return found
 
     def visible(self, relation: StreamedRelation) -> StreamedRelation | None:
         """Return the table as the consumer gets it at the moment of `move_to`, or None. Raises as `changes`."""

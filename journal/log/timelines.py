@@ -65,9 +65,14 @@ class Timelines(msgspec.Struct, array_like=True, frozen=True):
             return lsn
         offsets = [0, *(branch.offset for branch in self.branches)]
         place = max(place for place, offset in enumerate(offsets) if offset <= lsn)
+        translated = lsn - offsets[place] + self.offset
+        return translated if self.shares(place + 1, translated) else None
+
+    def shares(self, number: int, lsn: int) -> bool:
+        """Check whether the timeline of this number has the same history before an LSN of the current timeline."""
         # A later restore may have gone back to before an earlier branch point.
-        shared_end = min(branch.end_lsn for branch in self.branches[place:])
-        return lsn - offsets[place] + self.offset if lsn - offsets[place] <= shared_end else None
+        later = self.branches[number - 1 :]
+        return number <= self.number and all(lsn - self.offset <= branch.end_lsn for branch in later)
 
     def branch(self, end_lsn: int, seed: bytes) -> Timelines:
         """Start a timeline at an LSN without offset. Equal seeds give equal timelines. Raises TooManyTimelines."""

@@ -8,6 +8,7 @@ member joins. The restored databases then write more than was discarded.
 from __future__ import annotations
 
 import json
+import shutil
 import time
 import urllib.error
 import urllib.request
@@ -24,7 +25,8 @@ from deploy.backup.planning import Moment
 from deploy.backup.restoring import restore
 from deploy.backup.sealing import SealedTarget
 from deploy.backup.taking import Taker
-from deploy.backup.target import DirectoryTarget
+from deploy.backup.target import DirectoryTarget, OtherHistory
+from deploy.backup.upkeep import read_backup, spans
 from deploy.cluster import LocalCluster
 from journal.log.timelines import Timelines, TooManyTimelines
 from tests.frontend.http.receiving import Receiver
@@ -124,6 +126,25 @@ def test_http_cursors(original: Original, copy: Server) -> None:
     assert list(own) == [101, 102]
     assert list(cursors_through(copy.http_port, own[101], 103)) == [102, 103]
     assert list(cursors_through(copy.http_port, "0/0", 2)) == [1, 2]
+
+
+def test_http_positions(original: Original, copy: Server) -> None:
+    branch = original.position
+    assert list(cursors_through(copy.http_port, str(branch), 102)) == [101, 102]
+    for begin in (f"{branch + 1}", f"{branch + 1}&timeline=1", f"{branch}&timeline=3", "now&timeline=2"):
+        assert_refused(copy.http_port, begin)
+    assert list(cursors_through(copy.http_port, f"{branch + 1}&timeline=2", 103)) == [102, 103]
+
+
+def test_a_stopped_copy_does_not_continue_the_backup_of_its_original(original: Original, tmp_path: Path) -> None:
+    """Restored to the backup's end, the copy's events follow those of the target without a gap."""
+    target = SealedTarget(DirectoryTarget(shutil.copytree(str(original.target), tmp_path / "backup")))
+    last = spans(read_backup(target))[-1].last
+    with restored(target, tmp_path / "copy", last) as server, server.connect() as connection:
+        insert(connection, range(101, 102))
+    with pytest.raises(OtherHistory, match="timeline"):
+        Taker(target, server.data).advance_to_now()
+    assert spans(read_backup(target))[-1].last == last
 
 
 def test_slots_and_the_replication_protocol(original: Original, copy: Server) -> None:

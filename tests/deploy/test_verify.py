@@ -91,6 +91,12 @@ ALTER TABLE t ADD CHECK (note <> 'old') NOT VALID, ADD COLUMN added int NOT NULL
 CREATE TABLE late (id int, n int);
 INSERT INTO late VALUES (1, 99), (2, 99);
 ALTER TABLE late ADD PRIMARY KEY (id), ADD FOREIGN KEY (n) REFERENCES parent NOT VALID;
+CREATE DOMAIN positive AS int CHECK (VALUE > 0);
+CREATE DOMAIN small AS positive CONSTRAINT below CHECK (VALUE < 10);
+CREATE DOMAIN bygone AS timestamptz CHECK (VALUE < now());
+CREATE TABLE typed (n small, at bygone);
+INSERT INTO typed VALUES (5, NULL);
+ALTER DOMAIN positive ADD CHECK (VALUE <> 5) NOT VALID;
 """
 
 
@@ -108,8 +114,8 @@ def healthy() -> Iterator[Path]:
 def test_a_healthy_database_passes(healthy: Path) -> None:
     report = verify_directory(healthy)
     assert report.ok, report.to_text()
-    assert (report.integrity.table_count, report.integrity.row_count) == (3, 8)
-    assert report.integrity.skipped == ["postgres: public.t: t_at_check"]
+    assert (report.integrity.table_count, report.integrity.row_count) == (4, 9)
+    assert report.integrity.skipped == ["postgres: public.t: t_at_check", "postgres: public.typed: at: bygone_check"]
 
 
 Fault = Callable[[View], list[Write]]
@@ -147,6 +153,8 @@ MISSING, STALE = "index entry missing", "index entry without a row"
 FAULTS: dict[str, tuple[Fault, set[tuple[str, str]]]] = {
     "not null": (changed("t", amount=None), {("amount", "NULL in a NOT NULL column")}),
     "check": (changed("t", amount=0), {("t_amount_check", "check constraint violated")}),
+    "domain": (changed("typed", n=10), {("n: below", "check constraint violated")}),
+    "base domain": (changed("typed", n=0), {("n: positive_check", "check constraint violated")}),
     "foreign key": (changed("t", parent=3), {("t_parent_fkey", "foreign key violated")}),
     "partial": (changed("t", amount=6), {("partial", MISSING)}),
     "expression": (changed("t", name="b"), {("by_expression", "duplicate key"), ("by_expression", STALE)}),

@@ -118,6 +118,12 @@ ATTACKS = {
     "read all data": ("", f"{BLANK}; GRANT pg_read_all_data TO eve", "SELECT * FROM t"),
     "dropped column": (GRANT, "ALTER TABLE t DROP COLUMN ssn", "SELECT ssn FROM t"),
     "dropped column in a row": (GRANT, "ALTER TABLE t DROP COLUMN ssn", "SELECT to_json(t) FROM t"),
+    "dropped key in ctid": (
+        f"ALTER TABLE t DROP CONSTRAINT t_pkey; TRUNCATE t; ALTER TABLE t ADD PRIMARY KEY (ssn); {GRANT}; "
+        f"INSERT INTO t VALUES (1, '{SECRET}')",
+        "ALTER TABLE t DROP COLUMN ssn",
+        "SELECT ctid FROM t",
+    ),
     "column privilege": ("GRANT SELECT (id) ON t TO eve", f"{BLANK}; GRANT SELECT (ssn) ON t TO eve", "TABLE t"),
     "membership": ("GRANT SELECT ON t TO staff", f"{BLANK}; GRANT staff TO eve", "SELECT * FROM t"),
     "schema opened": (
@@ -262,6 +268,34 @@ def test_the_snapshot_of_an_open_transaction_is_not_the_past(admin: Connection, 
     eve.execute("ROLLBACK")
 
 
+def test_a_snapshot_that_is_open_in_another_database_is_the_past(
+    server: Server, admin: Connection, eve: Connection
+) -> None:
+    admin.execute(TABLE)
+    with server.connect(user="eve") as elsewhere:
+        elsewhere.execute("BEGIN")
+        name = value(elsewhere, "SELECT pg_export_snapshot()")
+        admin.execute(f"{BLANK}; {GRANT}")
+        with pytest.raises(InsufficientPrivilege):
+            eve.execute(f"BEGIN ISOLATION LEVEL REPEATABLE READ; SET TRANSACTION SNAPSHOT '{name}'; TABLE t")
+        eve.execute("ROLLBACK")
+
+
+@pytest.mark.parametrize("end", ["ROLLBACK TO a", "RELEASE a"])
+def test_the_end_of_a_savepoint_does_not_make_the_past_writable(admin: Connection, end: str) -> None:
+    admin.execute(TABLE)
+    place = position(admin)
+    for enter in (
+        f"SET TRANSACTION AS OF POSITION {place}",
+        f"SELECT 1 AS OF POSITION {place}",
+        f"SET TRANSACTION SNAPSHOT '{snapshot_name(place)}'",
+    ):
+        with pytest.raises(psycopg.errors.ActiveSqlTransaction):
+            admin.execute(f"BEGIN ISOLATION LEVEL REPEATABLE READ; SAVEPOINT a; {enter}; {end}; DELETE FROM t")
+        admin.execute("ROLLBACK")
+    assert admin.execute(f"BEGIN AS OF POSITION {place}; SAVEPOINT a; SELECT 1 AS OF POSITION {place}; COMMIT")
+
+
 def test_grants_are_shown_without_breaking_tools(server: Server, admin: Connection) -> None:
     admin.execute("ALTER DEFAULT PRIVILEGES GRANT HISTORY ON TABLES TO staff")
     admin.execute(f"{TABLE}; GRANT SELECT, HISTORY ON t TO eve WITH GRANT OPTION")
@@ -338,6 +372,34 @@ def test_a_consumer_resumes_without_the_privilege(server: Server, admin: Connect
         f"pg_logical_slot_get_binary_changes('{slot}', NULL, NULL, 'proto_version', '1', 'publication_names', 'p')"
     )
     assert value(eve, f"SELECT count(*) FROM {changes} WHERE get_byte(data, 0) = ascii('I')") == 2
+
+
+def test_snapshot_cursors_do_not_show_a_dropped_key(server: Server, admin: Connection) -> None:
+    admin.execute(f"CREATE TABLE t (ssn text PRIMARY KEY, n int); INSERT INTO t VALUES ('{SECRET}', 1); {GRANT}")
+    place = position(admin)
+    admin.execute("ALTER TABLE t DROP ssn")
+
+    async def first_line(user: str) -> Any:
+        lines = follow(server, auth=(user, ""), database=admin.info.dbname, begin=str(place), snapshot="true")
+        return await anext(line async for line in lines if "heartbeat" not in line)
+
+    assert SECRET.encode().hex() in run(first_line("postgres"))["cursor"]
+    assert run(first_line("eve")).get("error", {}).get("code") == "42501"
+
+
+def test_a_new_replication_role_gets_no_earlier_messages(admin: Connection, eve: Connection) -> None:
+    slot = admin.info.dbname
+    admin.execute("CREATE PUBLICATION p")
+    admin.execute(f"SELECT pg_create_logical_replication_slot('{slot}', 'pgoutput')")
+    admin.execute(f"SELECT pg_logical_emit_message(true, 'p', '{SECRET}')")
+    options = "'proto_version', '1', 'publication_names', 'p', 'messages', 'true'"
+    peek = f"SELECT data FROM pg_logical_slot_peek_binary_changes('{slot}', NULL, NULL, {options})"
+    assert SECRET in str(eve.execute(peek).fetchall())
+    admin.execute("ALTER ROLE staff REPLICATION; SET ROLE staff")
+    with pytest.raises(InsufficientPrivilege):
+        admin.execute(peek)
+    admin.execute("RESET ROLE; GRANT pg_read_all_history TO staff; SET ROLE staff")
+    assert SECRET in str(admin.execute(peek).fetchall())
 
 
 def test_messages_take_a_write_privilege(admin: Connection) -> None:

@@ -534,3 +534,19 @@ def test_no_role_occupies_all_workers() -> None:
         assert result is not None
         assert result.get_value(0, 0) == b"7"
         greedy[2].close()
+
+
+def test_a_worker_that_waits_for_a_lock_leaves_its_place_to_the_holder() -> None:
+    long_text = f"select 7 where 7 in ({', '.join(map(str, range(3500)))})"
+    waiters = "select count(*) from pg_locks where locktype = 'advisory' and not granted"
+    with Server(copies_max="2") as server, server.connect() as holder, server.connect() as waiter:
+        holder.execute("set statement_timeout = '30s'; select pg_advisory_lock(1)")
+        waiter.pgconn.send_query(long_text.replace("select 7", "select pg_advisory_lock(1)").encode())
+        wait_until(lambda: holder.execute(waiters).fetchone() == (1,))
+        assert copies_of(server)
+        assert holder.execute(long_text).fetchall() == [(7,)]
+        holder.execute("select pg_advisory_unlock(1)")
+        result = waiter.pgconn.get_result()
+        assert result is not None
+        assert result.ntuples == 1
+        waiter.close()

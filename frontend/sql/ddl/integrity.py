@@ -13,6 +13,7 @@ import hashlib
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, NamedTuple, cast
@@ -23,13 +24,14 @@ from frontend import functions
 from frontend.context import plain_context
 from frontend.errors import SqlError
 from frontend.keywords import quote_identifier
+from frontend.sql.compiler.domains import domains_of, value_row
 from frontend.sql.compiler.foreign_keys import ParentFinder
 from frontend.sql.compiler.writers import primary_columns, value_text
 from frontend.sql.ddl import expressions
 from frontend.sql.ddl.rewrite import Row, entries_maker, index_key_text
 from frontend.sql.executor.key_types import in_parent_types
 from storage import keys
-from storage.catalog import Catalog, Constraint, Index, Table
+from storage.catalog import Catalog, Column, Constraint, Index, Table
 from storage.rows import table_decoder
 from storage.view import View
 
@@ -155,7 +157,33 @@ class _TableCheck:
                 if expressions.is_stored_immutable(self._environment, constraint.expression, self._table):
                     yield constraint.name, self._condition_check(constraint.name, constraint.expression)
                 else:
-                    self._result.skipped.append(f"{self._catalog.database.name}: {self._name}: {constraint.name}")
+                    self._skip(constraint.name)
+        for column in self._table.columns:
+            if not column.dropped:
+                yield from self._domain_checks(column)
+
+    def _domain_checks(self, column: Column) -> Iterator[tuple[str, RowCheck]]:
+        for domain in domains_of(self._catalog, column.type):
+            for constraint in domain.constraints:
+                if not constraint.validated or constraint.expression is None:
+                    continue
+                name, value_table = f"{column.name}: {constraint.name}", value_row(domain)
+                if expressions.is_stored_immutable(self._environment, constraint.expression, value_table):
+                    compute = expressions.row_function(self._environment, [constraint.expression], value_table)
+                    yield name, partial(self._check_domain_value, name, column, compute)
+                else:
+                    self._skip(name)
+
+    def _check_domain_value(
+        self, name: str, column: Column, compute: Callable[[Row], tuple[object, ...]], key: bytes, row: Row
+    ) -> None:
+        """NULL passes: as in PostgreSQL, an outer join can put one into a column of any domain."""
+        value = row[column.number - 1]
+        if value is not None and compute([value])[0] is False:
+            self._report(name, "check constraint violated", self._row_text(row))
+
+    def _skip(self, name: str) -> None:
+        self._result.skipped.append(f"{self._catalog.database.name}: {self._name}: {name}")
 
     def _null_columns(self, row: Row) -> list[str]:
         return [column.name for column in self._required if row[column.number - 1] is None]

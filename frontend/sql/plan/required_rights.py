@@ -215,7 +215,10 @@ def _may_read_superseded(principal: Principal, one: RequiredRights, snapshot: Sn
 
 
 def _reads_dropped_column(one: RequiredRights, now: Table) -> bool:
-    return any(column.dropped and column.number in one.selected for column in now.columns)
+    read = one.selected
+    if WHOLE_RELATION in read and isinstance(one.relation, Table):  # ctid is made of the row's key
+        read = read.union(one.relation.row_key)
+    return any(column.dropped and column.number in read for column in now.columns)
 
 
 def _was_granted(principal: Principal, one: RequiredRights, snapshot: Snapshot) -> bool:
