@@ -97,7 +97,8 @@ def _create(
         raise existing(name)
     replaces = key in transaction.writes  # this transaction has dropped a webhook of the same name
     if not replaces:
-        client.gateway.slots.require_new(name)
+        written = transaction.written_keys(slot_key(""), keys.successor(slot_key("")))
+        client.gateway.slots.require_new(name, sum(transaction.writes[each][1] == INSERT for each in written))
     slot = Slot(
         name,
         PLUGIN,

@@ -274,12 +274,16 @@ class Slots:
 
         self._node.journal.propose(proposal, decided)
 
-    def require_new(self, name: str) -> None:
-        """42602 for a name that cannot be one, 42710 where there is one of this name, 53400 where there are too many."""
+    def require_new(self, name: str, uncommitted_count: int = 0) -> None:
+        """42602 for a name that cannot be one, 42710 where there is one of this name, 53400 where there are too many.
+
+        Args:
+            uncommitted_count: slots that the caller's transaction has created.
+        """
         check_name(name)
         if self.find(name) is not None:
             raise existing(name)
-        if len(self.all()) >= SLOTS_MAX:
+        if len(self.all()) + uncommitted_count >= SLOTS_MAX:
             raise SqlError("53400", "all replication slots are in use", hint=f"There can be {SLOTS_MAX}. Drop one.")
 
     # ── changes ────────────────────────────────────────────────────────────────────────────────────────────────────

@@ -91,6 +91,9 @@ ALTER TABLE t ADD CHECK (note <> 'old') NOT VALID, ADD COLUMN added int NOT NULL
 CREATE TABLE late (id int, n int);
 INSERT INTO late VALUES (1, 99), (2, 99);
 ALTER TABLE late ADD PRIMARY KEY (id), ADD FOREIGN KEY (n) REFERENCES parent NOT VALID;
+CREATE TABLE zoned (at timestamptz PRIMARY KEY, wall timestamp REFERENCES zoned);
+SET timezone = 'Asia/Tokyo';
+INSERT INTO zoned VALUES ('2020-01-01 09:00', '2020-01-01 09:00');
 CREATE DOMAIN positive AS int CHECK (VALUE > 0);
 CREATE DOMAIN small AS positive CONSTRAINT below CHECK (VALUE < 10);
 CREATE DOMAIN bygone AS timestamptz CHECK (VALUE < now());
@@ -114,8 +117,12 @@ def healthy() -> Iterator[Path]:
 def test_a_healthy_database_passes(healthy: Path) -> None:
     report = verify_directory(healthy)
     assert report.ok, report.to_text()
-    assert (report.integrity.table_count, report.integrity.row_count) == (4, 9)
-    assert report.integrity.skipped == ["postgres: public.t: t_at_check", "postgres: public.typed: at: bygone_check"]
+    assert (report.integrity.table_count, report.integrity.row_count) == (5, 10)
+    assert sorted(report.integrity.skipped) == [
+        "postgres: public.t: t_at_check",
+        "postgres: public.typed: at: bygone_check",
+        "postgres: public.zoned: zoned_wall_fkey",
+    ]
 
 
 Fault = Callable[[View], list[Write]]

@@ -29,7 +29,8 @@ from frontend.sql.compiler.foreign_keys import ParentFinder
 from frontend.sql.compiler.writers import primary_columns, value_text
 from frontend.sql.ddl import expressions
 from frontend.sql.ddl.rewrite import Row, entries_maker, index_key_text
-from frontend.sql.executor.key_types import in_parent_types
+from frontend.sql.executor.key_types import in_parent_types, types_of
+from frontend.types import oids
 from storage import keys
 from storage.catalog import Catalog, Column, Constraint, Index, Table
 from storage.rows import table_decoder
@@ -69,7 +70,7 @@ class Integrity:
     Attributes:
         violations: at most `NAMED_MAX` for each index or constraint and problem.
         counts: all violations, by (database, table, name, problem).
-        skipped: CHECK constraints that are not immutable, so that a valid row may fail them now.
+        skipped: constraints that are not immutable, so that a valid row may fail them now.
     """
 
     table_count: int = 0
@@ -152,7 +153,10 @@ class _TableCheck:
             yield index.name, self._row_key_check(index) if index.holds_rows else self._index_check(index)
         for constraint in self._table.constraints:
             if constraint.validated and constraint.kind == "f":
-                yield constraint.name, self._foreign_key_check(constraint)
+                if self._depends_on_time_zone(constraint):
+                    self._skip(constraint.name)
+                else:
+                    yield constraint.name, self._foreign_key_check(constraint)
             elif constraint.validated and constraint.kind == "c" and constraint.expression is not None:
                 if expressions.is_stored_immutable(self._environment, constraint.expression, self._table):
                     yield constraint.name, self._condition_check(constraint.name, constraint.expression)
@@ -196,6 +200,12 @@ class _TableCheck:
                 self._report(name, "check constraint violated", self._row_text(row))
 
         return check
+
+    def _depends_on_time_zone(self, constraint: Constraint) -> bool:
+        """A timestamp or date was compared with a timestamptz in the time zone of the session that wrote it."""
+        own = types_of(self._table, constraint.columns)
+        referenced = types_of(self._catalog.table(constraint.foreign_table), constraint.foreign_columns)
+        return any(pair.count(oids.TIMESTAMPTZ) == 1 for pair in zip(own, referenced, strict=True))
 
     def _foreign_key_check(self, constraint: Constraint) -> RowCheck:
         parent = self._catalog.table(constraint.foreign_table)

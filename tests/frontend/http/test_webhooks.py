@@ -18,6 +18,7 @@ import psycopg
 import pytest
 
 from deploy.certificates import CA_CERTIFICATE, make_authority, make_node
+from frontend.stream.slots import SLOTS_MAX
 from tests.frontend.http.receiving import Receiver
 from tests.oracle import Oracle
 from tests.server import Server
@@ -222,3 +223,10 @@ def test_changes_roll_back_with_their_transaction_and_savepoint(server: Server, 
         assert other.execute("select url from sys.webhooks").fetchall() == [("https://x",)]
         connection.execute("select sys.drop_webhook('kept')")
         assert names(other) == []
+
+
+def test_one_transaction_cannot_exceed_the_number_of_slots(server: Server) -> None:
+    with server.connect() as connection, connection.transaction(force_rollback=True):
+        many = "select count(sys.create_webhook('h' || g, 'https://x')) from generate_series(0, %s) g"
+        with pytest.raises(psycopg.errors.ConfigurationLimitExceeded):
+            connection.execute(many, [SLOTS_MAX])
