@@ -98,7 +98,7 @@ def _create(
     replaces = key in transaction.writes  # this transaction has dropped a webhook of the same name
     if not replaces:
         written = transaction.written_keys(slot_key(""), keys.successor(slot_key("")))
-        client.gateway.slots.require_new(name, sum(transaction.writes[each][1] == INSERT for each in written))
+        client.gateway.slots.require_new(name, sum(_is_created_by(transaction, each) for each in written))
     slot = Slot(
         name,
         PLUGIN,
@@ -117,9 +117,12 @@ def _drop(client: Client, transaction: Transaction, lsn: int, name: str) -> str:
     _require(client, transaction, name)
     _delete_failures(transaction, name)
     key = slot_key(name)
-    is_own = transaction.writes.get(key, (b"", UNCHECKED))[1] == INSERT
-    transaction.put(key, b"", DELETE if is_own else UNCHECKED)
+    transaction.put(key, b"", DELETE if _is_created_by(transaction, key) else UNCHECKED)
     return ""
+
+
+def _is_created_by(transaction: Transaction, key: bytes) -> bool:
+    return transaction.writes.get(key, (b"", UNCHECKED))[1] == INSERT
 
 
 def _resend(client: Client, transaction: Transaction, lsn: int, name: str) -> int:

@@ -481,7 +481,7 @@ def test_other_objects_and_other_databases(history: History, tmp_path: Path) -> 
         with pytest.raises(OtherHistory, match="it needs a target of its own"):
             Taker(opened(history.backup), server.data)
         Taker(opened(tmp_path / "own"), server.data).advance()
-    with pytest.raises(BackupError, match="start the node|different events"):  # it cannot say who it is now
+    with pytest.raises(OtherHistory, match="another timeline"):  # it is stopped, and cannot say its name
         Taker(opened(history.backup), server.data).advance()
     assert restored(tmp_path / "own", tmp_path / "again").position > ROWS
 

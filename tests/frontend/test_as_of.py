@@ -658,6 +658,7 @@ class Past(FakeContext):
             in_block=False,
             as_of=None,
             is_used=False,
+            savepoints=[],
             has_unstarted_plan=lambda: False,
             enter_past=lambda snapshot, is_past: self.entered.append(snapshot),
         )
