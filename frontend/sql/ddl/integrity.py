@@ -13,6 +13,7 @@ import hashlib
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, NamedTuple, cast
@@ -23,13 +24,15 @@ from frontend import functions
 from frontend.context import plain_context
 from frontend.errors import SqlError
 from frontend.keywords import quote_identifier
+from frontend.sql.compiler.domains import domains_of, value_row
 from frontend.sql.compiler.foreign_keys import ParentFinder
 from frontend.sql.compiler.writers import primary_columns, value_text
 from frontend.sql.ddl import expressions
 from frontend.sql.ddl.rewrite import Row, entries_maker, index_key_text
-from frontend.sql.executor.key_types import in_parent_types
+from frontend.sql.executor.key_types import in_parent_types, types_of
+from frontend.types import oids
 from storage import keys
-from storage.catalog import Catalog, Constraint, Index, Table
+from storage.catalog import Catalog, Column, Constraint, Index, Table
 from storage.rows import table_decoder
 from storage.view import View
 
@@ -67,7 +70,7 @@ class Integrity:
     Attributes:
         violations: at most `NAMED_MAX` for each index or constraint and problem.
         counts: all violations, by (database, table, name, problem).
-        skipped: CHECK constraints that are not immutable, so that a valid row may fail them now.
+        skipped: constraints that are not immutable, so that a valid row may fail them now.
     """
 
     table_count: int = 0
@@ -150,12 +153,41 @@ class _TableCheck:
             yield index.name, self._row_key_check(index) if index.holds_rows else self._index_check(index)
         for constraint in self._table.constraints:
             if constraint.validated and constraint.kind == "f":
-                yield constraint.name, self._foreign_key_check(constraint)
+                if self._depends_on_time_zone(constraint):
+                    self._skip(constraint.name)
+                else:
+                    yield constraint.name, self._foreign_key_check(constraint)
             elif constraint.validated and constraint.kind == "c" and constraint.expression is not None:
                 if expressions.is_stored_immutable(self._environment, constraint.expression, self._table):
                     yield constraint.name, self._condition_check(constraint.name, constraint.expression)
                 else:
-                    self._result.skipped.append(f"{self._catalog.database.name}: {self._name}: {constraint.name}")
+                    self._skip(constraint.name)
+        for column in self._table.columns:
+            if not column.dropped:
+                yield from self._domain_checks(column)
+
+    def _domain_checks(self, column: Column) -> Iterator[tuple[str, RowCheck]]:
+        for domain in domains_of(self._catalog, column.type):
+            for constraint in domain.constraints:
+                if not constraint.validated or constraint.expression is None:
+                    continue
+                name, value_table = f"{column.name}: {constraint.name}", value_row(domain)
+                if expressions.is_stored_immutable(self._environment, constraint.expression, value_table):
+                    compute = expressions.row_function(self._environment, [constraint.expression], value_table)
+                    yield name, partial(self._check_domain_value, name, column, compute)
+                else:
+                    self._skip(name)
+
+    def _check_domain_value(
+        self, name: str, column: Column, compute: Callable[[Row], tuple[object, ...]], key: bytes, row: Row
+    ) -> None:
+        """NULL passes: as in PostgreSQL, an outer join can put one into a column of any domain."""
+        value = row[column.number - 1]
+        if value is not None and compute([value])[0] is False:
+            self._report(name, "check constraint violated", self._row_text(row))
+
+    def _skip(self, name: str) -> None:
+        self._result.skipped.append(f"{self._catalog.database.name}: {self._name}: {name}")
 
     def _null_columns(self, row: Row) -> list[str]:
         return [column.name for column in self._required if row[column.number - 1] is None]
@@ -168,6 +200,12 @@ class _TableCheck:
                 self._report(name, "check constraint violated", self._row_text(row))
 
         return check
+
+    def _depends_on_time_zone(self, constraint: Constraint) -> bool:
+        """A timestamp or date was compared with a timestamptz in the time zone of the session that wrote it."""
+        own = types_of(self._table, constraint.columns)
+        referenced = types_of(self._catalog.table(constraint.foreign_table), constraint.foreign_columns)
+        return any(pair.count(oids.TIMESTAMPTZ) == 1 for pair in zip(own, referenced, strict=True))
 
     def _foreign_key_check(self, constraint: Constraint) -> RowCheck:
         parent = self._catalog.table(constraint.foreign_table)
