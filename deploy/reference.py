@@ -52,6 +52,7 @@ CONDITIONS = {
     "0A000": "feature_not_supported",
     "0L000": "invalid_grantor",
     "0LP01": "invalid_grant_operation",
+    "0Z002": "stacked_diagnostics_accessed_without_active_handler",
     "21000": "cardinality_violation",
     "22000": "data_exception",
     "22001": "string_data_right_truncation",

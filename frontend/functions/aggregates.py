@@ -512,3 +512,11 @@ class ArrayOfArrays:
 
     def result(self) -> list[Any] | None:
         return list(self.values) if self.values else None
+
+
+def accumulated_arrays(arrays: list[Any]) -> list[Any]:
+    """Return ARRAY(SELECT array). Raises 22004 or 2202E unless all arrays have elements and the same shape."""
+    accumulator = ArrayOfArrays()
+    for array in arrays:
+        accumulator.add(array)
+    return arrays

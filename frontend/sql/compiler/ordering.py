@@ -13,7 +13,7 @@ from operator import itemgetter
 from typing import Any
 
 from frontend.sql.compiler.expressions import is_atom, is_none
-from frontend.sql.compiler.pipeline import Consume, Needed, Pipeline, produced, references
+from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline, produced, references
 from frontend.sql.compiler.source import Scope
 from frontend.sql.executor import operators, sorting, spilling
 from frontend.sql.plan import logical
@@ -200,6 +200,7 @@ def produce_limit(pipe: Pipeline, node: logical.Limit, scope: Scope, needed: Nee
     """Stops everything below by an exception that costs nothing until it is raised."""
     function, module = pipe.function, pipe.module
     goal = None
+    inherited_goal = SOME if pipe.row_goal is not None and ENABLED.early_stop else None
     if pipe.function.kind == "plain" and node.count is None and node.offset is None:
         pipe.produce(node.input, scope, needed, consume)
         return
@@ -245,7 +246,7 @@ def produce_limit(pipe: Pipeline, node: logical.Limit, scope: Scope, needed: Nee
                 with pipe.plans.watched(pipe, node.input, counted) as watching:
                     _sorted(pipe, node.input, scope, needed, watching, goal)
             else:
-                pipe.row_goal = goal
+                pipe.row_goal = goal or inherited_goal
                 pipe.produce(node.input, scope, needed, counted)
                 pipe.row_goal = None
         function.line(f"except {stop}: pass")

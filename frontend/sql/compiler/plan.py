@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from frontend.builtin import registry
 from frontend.errors import SqlError, unsupported
+from frontend.functions.aggregates import accumulated_arrays
 from frontend.sql.compiler import (
     aggregates,
     joins,
@@ -198,7 +199,7 @@ PRODUCERS: dict[type, Producer] = {
 
 _PASS_GOAL_ON = (
     logical.Filter, logical.Project, logical.Scan, logical.Limit, logical.LockRows, logical.Distinct, HashJoin, NestedLoop,
-    OneTimeFilter,
+    OneTimeFilter, logical.SetOperation,
 )  # fmt: skip
 """Nodes that tell what they read how many rows are wanted (`Pipeline.row_goal`)."""
 
@@ -397,7 +398,7 @@ class PlanCompiler:
             elements = f"[row[{place}] for row in {rows}]"
             if plan.columns[0].type != expression.type:
                 return elements
-            return f"{module.bind(values.accumulated_arrays, 'accumulated_arrays')}({elements})"
+            return f"{module.bind(accumulated_arrays, 'accumulated_arrays')}({elements})"
 
         build = {logical.ScalarSubquery: scalar, logical.Exists: exists, logical.ArraySubquery: array}[type(expression)]
         name, arguments = host.sub_function("sub", "value", plan, scope, build)

@@ -27,7 +27,7 @@ from storage.type_forms import form_of
 CHUNK = 256
 INDEX_CHUNK = 128
 FEW = 4  # rows that are read through an index before they are asked for, where few may be enough
-FIRST_CHUNK = 16
+FIRST_CHUNK = 4
 """Where few rows may be enough; the following ones are larger and larger."""
 _SIGNED = (oids.INT2, oids.INT4, oids.INT8)
 

@@ -6,10 +6,11 @@ from contextlib import nullcontext
 from typing import Any
 
 from frontend.sql.compiler.ordering import row_key_code
-from frontend.sql.compiler.pipeline import Consume, Needed, Pipeline
+from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline
 from frontend.sql.compiler.source import Binding, Scope
 from frontend.sql.executor import spilling
 from frontend.sql.plan import logical
+from storage.optimizations import ENABLED
 
 
 def produce_set_operation(
@@ -17,10 +18,13 @@ def produce_set_operation(
 ) -> None:
     """Rows of both sides, counted or marked by key."""
     row = pipe.module.fresh("r")
-    pipe.row_goal = None
     is_appended = node.operation == "union" and node.all  # otherwise all columns are compared
+    goal = SOME if is_appended and pipe.row_goal is not None and ENABLED.early_stop else None
+    pipe.row_goal = None
     wanted = [place for place, column in enumerate(node.columns) if column.id in needed or not is_appended]
-    call = pipe.rows_function("set_", node, scope, lambda inner_pipe, inner: _rows(inner_pipe, node, wanted, inner))
+    call = pipe.rows_function(
+        "set_", node, scope, lambda inner_pipe, inner: _rows(inner_pipe, node, wanted, goal, inner)
+    )
     found = dict(scope)
     for at, place in enumerate(wanted):
         found[node.columns[place].id] = Binding(f"{row}[{at}]", True, row, at)
@@ -28,7 +32,7 @@ def produce_set_operation(
     pipe.consume_batches(call, row, lambda: consume(found))
 
 
-def _rows(pipe: Pipeline, node: logical.SetOperation, wanted: list[int], scope: Scope) -> None:
+def _rows(pipe: Pipeline, node: logical.SetOperation, wanted: list[int], goal: str | None, scope: Scope) -> None:
     function, module = pipe.function, pipe.module
 
     def side(plan: logical.Plan, body: Any) -> None:
@@ -49,6 +53,7 @@ def _rows(pipe: Pipeline, node: logical.SetOperation, wanted: list[int], scope: 
             function.line(f"key = {'row' if _plain(key) else key}")
             body()
 
+        pipe.row_goal = goal
         pipe.produce(plan, scope, ids, consume)
         function.tick()  # a LIMIT may not need the other side
 

@@ -7,7 +7,6 @@ from itertools import chain
 from typing import Any, NamedTuple
 
 from frontend.errors import SqlError
-from frontend.functions.aggregates import ArrayOfArrays
 from frontend.sql.executor.state import Sleep
 
 Key = Callable[[Any], Any] | None
@@ -138,14 +137,6 @@ def joined_arrays(arrays: list[Any]) -> list[Any]:
     if len({_shape(array) for array in present}) > 1:
         raise _mismatch()
     return present
-
-
-def accumulated_arrays(arrays: list[Any]) -> list[Any]:
-    """Return ARRAY(SELECT array). Raises 22004 or 2202E unless all arrays have elements and the same shape."""
-    accumulator = ArrayOfArrays()
-    for array in arrays:
-        accumulator.add(array)
-    return arrays
 
 
 def _mismatch() -> SqlError:

@@ -3,8 +3,7 @@
 Method: the statements of `read_shapes.py` run on the same tables in PostgreSQL and in a node that counts what it
 reads, with literals and with parameters, and must give the same rows. Boreal's count is table rows plus index
 entries. PostgreSQL's is, for each scan of EXPLAIN ANALYZE, its rows plus those that its filter removed, times its
-loops. Scans here fetch up to 256 rows at a time, so `ROWS_FLOOR` rows are always allowed; a table has at least eight
-times as many.
+loops. Scans here fetch rows in batches, so `ROWS_FLOOR` rows are always allowed: a fiftieth of the smaller table.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ from tests.soak import soak
 pytestmark = pytest.mark.xdist_group("rows_read")  # its tables are made once
 
 RATIO_MAX = 10
-ROWS_FLOOR = 600
+ROWS_FLOOR = 100
 
 _VALUE = re.compile(r"\$\(([^()]*)\)")
 
