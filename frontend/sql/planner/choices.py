@@ -47,7 +47,7 @@ from frontend.sql.planner.access import (
 from frontend.sql.planner.common_tables import streamed
 from frontend.sql.planner.estimates import RECURSION, SMALL_ROWS, reference_to
 from frontend.sql.planner.joins import JoinPlanner, Wish, equalities, is_single, taken_apart, usable
-from frontend.sql.planner.leakproof import is_leakproof
+from frontend.sql.planner.leakproof import is_leakproof, may_leak
 from frontend.sql.planner.limits import first_rows, row_count, up_to_rank
 from frontend.sql.planner.one_time_filters import with_one_time_filters
 from frontend.sql.planner.probes import Probes, is_known_at_start
@@ -192,12 +192,15 @@ class Planner(JoinPlanner):
                 yield from shape.predicate
 
     def for_each_row(self, node: logical.Plan, conditions: list[logical.Expression]) -> logical.Plan | None:
-        """Plan a node under conditions with outer columns, by indexes only; None if that was tried too often."""
+        """Plan a node under conditions with outer columns, by indexes only; None if unsafe or tried too often."""
         self._replanned += 1
         if self._replanned > REPLANNED_MAX:
             return None
+        pushed = push(node, conditions)
+        if _may_fail_early(pushed, walk.free_columns(tuple(conditions)) - produced(node)):
+            return None
         before, self._may_look_up = self._may_look_up, False
-        planned = self.physical(push(node, conditions))
+        planned = self.physical(pushed)
         self._may_look_up = before
         return planned
 
@@ -752,6 +755,22 @@ class Planner(JoinPlanner):
                 return logical.Limit(columns=source.columns, input=ordered, count=one, offset=None)
         cut = first_rows(source, [key], one) if ENABLED.repeated_limits else None
         return None if cut is None or walk.has_effects(cut) else self.physical(cut)
+
+
+def _may_fail_early(node: logical.Plan, outer: frozenset[int]) -> bool:
+    """Check whether a condition on `outer` columns was pushed to where it can fail for rows that the node drops."""
+    if isinstance(node, logical.Project | logical.Filter):
+        return _may_fail_early(node.input, outer)
+    if isinstance(node, logical.SetOperation) and node.operation == "union":
+        return _may_fail_early(node.left, outer) or _may_fail_early(node.right, outer)
+    return any(
+        may_leak(item) and walk.free_columns(item) - outer
+        for below in walk.walk(node)
+        if isinstance(below, logical.Filter | logical.Join)
+        for part in conjuncts(below.condition)
+        if references(part) & outer
+        for item in walk.walk(part)
+    )
 
 
 def _is_gamble(ordered: logical.Plan, alternative: logical.Plan) -> bool:
