@@ -16,6 +16,7 @@ from frontend.builtin import catalogue
 from frontend.sql.plan import logical, walk
 from frontend.sql.planner.access import stripped
 from frontend.sql.planner.estimates import reference_to
+from frontend.sql.planner.leakproof import is_leakproof
 from frontend.sql.planner.probes import is_known_at_start
 from frontend.types import oids
 
@@ -67,8 +68,10 @@ def first_rows(node: logical.Plan, keys: Sequence[logical.SortKey], count: logic
         return None if inner is None else replace(node, input=inner)
     if isinstance(node, logical.SetOperation) and node.operation == "union" and node.all and keys:
         return replace(node, left=_arm(node, node.left, keys, count), right=_arm(node, node.right, keys, count))
-    if isinstance(node, logical.Window):
-        return _first_of_window(node, keys, count)
+    if isinstance(node, logical.Window) and not isinstance(node.input, logical.Limit):  # not cut already
+        cut = _first_of_window(node, keys, count)
+        # A sort above would evaluate its expressions for the rows with wrong results, and could fail for them.
+        return _top(cut, (), count, with_ties=False) if cut is not None and _rows_ahead(node) else cut
     return None
 
 
@@ -93,7 +96,7 @@ def _first_of_window(
     """Cut the input of a window without partitions.
 
     The rows near the cut get wrong results if they look ahead. The window emits them after the first `count` rows, and
-    sorts are stable, so the LIMIT above drops them, provided that it asks for the window's own order or none.
+    the caller drops them, provided that it asks for the window's own order or none.
     """
     ahead = _rows_ahead(node)
     if ahead is None or node.partition_by or tuple(keys) not in ((), node.order_by):
@@ -132,7 +135,9 @@ def up_to_rank(node: logical.Plan, conditions: Sequence[logical.Expression]) -> 
         return None
     calls = zip(node.columns[len(node.columns) - len(node.calls) :], node.calls, strict=True)
     names = {column.id: call.signature.partition("(")[0] for column, call in calls}
-    for condition in conditions:
+    for place, condition in enumerate(conditions):
+        if _rows_ahead(node) and not all(map(is_leakproof, conditions[:place])):
+            break  # an earlier condition could fail for the rows with wrong results
         if not isinstance(condition, logical.Call) or len(condition.arguments) != 2:
             continue
         left, right = condition.arguments

@@ -213,3 +213,13 @@ select id from plain order by id for update;
 reset role;
 drop owned by preconditions_locker;
 drop role preconditions_locker;
+
+-- A join condition that can fail is not evaluated for the groups that HAVING removes.
+-- unordered
+select * from a join (select g, count(*) from big group by g having max(id)>60) z on z.g=a.id-1 and 10/z.g>a.id;
+-- unordered
+select * from a join (select g, 10/g q from big group by g having max(id)>60) z on z.g=a.id-1 and z.q>a.id;
+
+-- The last rows of a window's shortened input have nothing to look ahead to, so no expression may see them.
+select id, q from (select id, 10/l q from (select id, lead(id,1,0) over (order by id) l from big) w) s order by id limit 2;
+select id from (select id, row_number() over w r, lead(id,1,0) over w l from big window w as (order by id)) s where 10/l>0 and r<=1+1 and id<1500;
