@@ -230,9 +230,7 @@ class PlanCompiler:
         pipe = Pipeline(self, function)
         ids = [column.id for column in statement.columns]
         nodes = list(walk.walk(plan))
-        self.changes_settings = any(
-            isinstance(item, logical.Call) and item.signature.startswith("set_config(") for item in nodes
-        )
+        self.changes_settings = walk.changes_settings(plan)
         self.modifies_once = sum([isinstance(item, _MODIFICATIONS) for item in nodes]) <= 1
 
         def consume(scope: Scope) -> None:

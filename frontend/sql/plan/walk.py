@@ -178,6 +178,11 @@ def is_volatile(node: object) -> bool:
     return any(map(is_volatile_call, walk(node)))
 
 
+def changes_settings(node: object) -> bool:
+    """Check whether stable functions may change their values while the node runs."""
+    return any(isinstance(item, logical.Call) and item.signature.startswith("set_config(") for item in walk(node))
+
+
 def has_effects(node: object) -> bool:
     """Tell whether it matters how many rows of the tree are computed: it locks rows or calls a volatile function."""
     return any(isinstance(item, logical.LockRows) or is_volatile_call(item) for item in walk(node))

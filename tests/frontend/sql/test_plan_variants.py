@@ -208,3 +208,15 @@ def test_few_plans_serve_all_values(oracle: Oracle, tmp_path: Path, monkeypatch:
         assert below.compiled.run_inline(engine.state([value])) == [(value,)]
     assert 2 <= len(plans) <= 7  # the generic plan, and one for each power of four up to 2,000 rows
     assert planned("SELECT n FROM probed WHERE id = $1 AND n > $2").choose is None
+
+
+@pytest.mark.parametrize("guess", ["w7", "absent"])
+def test_set_config_does_not_reveal_hidden_rows(sides: Connections, guess: str) -> None:
+    # The view hides the row with 'w7'. PostgreSQL raises 22P02 for that guess only, so it cannot be the judge.
+    ours = sides[0]
+    ours.execute("SET test.bound = '0'")
+    text = (
+        "SELECT set_config('test.bound', 'no number', false) FROM visible"
+        " WHERE (b = 2 AND id < 9 OR word = %s) AND a > current_setting('test.bound')::int"
+    )
+    assert ours.execute(text, [guess]).fetchall() == [("no number",)]
