@@ -75,11 +75,12 @@ REFUSED: dict[str, list[str]] = {
     "collations of locales": [f"SELECT 'a' COLLATE \"{name}\"" for name in ("C.utf8", "de_DE", "und-x-icu")],
     "jsonpath": ["SELECT '$.a'::jsonpath"],
     "triggers": ["CREATE TRIGGER x BEFORE INSERT ON page_t FOR EACH ROW EXECUTE FUNCTION f()"],
-    "variables, loops, `RETURN`, `RAISE … USING` and transaction commands in `DO`": [
+    "variables, loops, `RETURN`, `RAISE … USING`, `RAISE` of a condition name and transaction commands in `DO`": [
         "DO $$ DECLARE i int; BEGIN i := 1; END $$",
         "DO $$ BEGIN FOR i IN 1..3 LOOP NULL; END LOOP; END $$",
         "DO $$ BEGIN RETURN; END $$",
         "DO $$ BEGIN RAISE NOTICE 'x' USING HINT = 'y'; END $$",
+        "DO $$ BEGIN RAISE division_by_zero; END $$",
         "DO $$ BEGIN COMMIT; END $$",
     ],
     "user-defined functions": [

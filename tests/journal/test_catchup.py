@@ -34,6 +34,7 @@ from journal.feeds.remotefeed import FeedClient, FeedCut, FeedHeader, FeedRefuse
 from journal.log.eventlog import EventLog
 from journal.log.raftlog import RaftLog
 from journal.log.snapshot import save_snapshot
+from journal.log.timelines import Timelines
 from journal.runtime.replica import Replica
 from journal.runtime.simulated import Loss, SimulatedDisk
 from tests.journal.cluster import PREFIX, Cluster, put, run, simulated, three
@@ -557,6 +558,7 @@ class StaleFeed:
         self.is_newest = is_newest
         self.asked: list[str] = []
         self.position = self.open_part = self.raft_index = 0
+        self.timelines = Timelines()
 
     @property
     def events(self) -> Any:

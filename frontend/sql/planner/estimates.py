@@ -53,7 +53,6 @@ from frontend.sql.planner.statistics import TableStatistics
 from frontend.types import oids
 from frontend.types.registry import type_by_oid
 from storage.catalog import Catalog, Table
-from storage.type_forms import form_of
 
 FUNCTION_ROWS = 100.0
 REPEATED_ROWS = 1000.0  # of VALUES whose rows are given with the parameters
@@ -244,7 +243,7 @@ class Estimates(Shares):
 
     def in_array(self, key: logical.Expression, array: logical.Expression) -> float:
         """Estimate the share of rows in which `key` equals an element of an array."""
-        by_element = is_alike(stripped(key).type, type_by_oid(form_of(array.type)).element)
+        by_element = is_alike(stripped(key).type, type_by_oid(array.type).element)
 
         def measure(column: KnownColumn, _: object, value: list[Any] | None) -> float:
             items = flattened(value) or ()

@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Iterator
 
 from frontend.sql.plan import logical, walk
-from frontend.sql.plan.physical import AccessPath, HashJoin, HashLookup, NestedLoop
+from frontend.sql.plan.physical import AccessPath, HashJoin, HashLookup, NestedLoop, OneTimeFilter
 from frontend.sql.planner.leakproof import may_leak
 
 
@@ -66,8 +66,16 @@ def _check_volatility(bound: logical.Plan, planned: logical.Plan) -> None:
 
 def _evaluated(plan: logical.Plan) -> Iterator[logical.Expression]:
     """Yield the conditions and other expressions of a plan in the order in which a row meets them."""
+    if isinstance(plan, OneTimeFilter):
+        yield from _evaluated_by(plan)
+        yield from _evaluated(plan.input)
+        return
     for source in walk.inputs_of(plan):
         yield from _evaluated(source)
+    yield from _evaluated_by(plan)
+
+
+def _evaluated_by(plan: logical.Plan) -> Iterator[logical.Expression]:
     answered = plan.path.conditions if isinstance(plan, logical.Scan) and isinstance(plan.path, AccessPath) else ()
     yield from (part for part in answered if not any(map(may_leak, walk.walk(part))))
     for expression in walk.expressions_of(plan):

@@ -213,3 +213,8 @@ select id from plain order by id for update;
 reset role;
 drop owned by preconditions_locker;
 drop role preconditions_locker;
+-- A barrier's condition without columns is tested before the rows, although it stands above them in the plan.
+CREATE TABLE barred (id int, b int);
+INSERT INTO barred VALUES (1, 0);
+CREATE VIEW barred_view WITH (security_barrier) AS SELECT * FROM barred WHERE NOT EXISTS (SELECT count(b) OVER () FROM barred);
+SELECT * FROM barred_view AS r WHERE r.id = (SELECT 1 / r.b FROM barred LIMIT 1);

@@ -270,6 +270,9 @@ class TestSession:
     def senders(self) -> Iterable[SenderRow]:
         return []
 
+    def http_streams(self) -> Iterable[SenderRow]:
+        return []
+
     def access_rules(self) -> Iterable[AccessRuleRow]:
         return []
 
