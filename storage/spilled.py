@@ -85,8 +85,12 @@ class Overflow:
         transaction.bytes_max = 0  # each further write asks what to do
 
     def prepare_copy(self) -> list[object]:
-        """As `View.prepare_copy`: a copy of the process also asks how others have written a key that it needs."""
-        return [writes.prepare_copy() for writes in self._spilled.values() if writes.is_open]
+        """Return what a forked worker must keep, as `View.prepare_copy` does.
+
+        The worker may read other transactions' writes, and must never free them: RocksDB would wait for its threads.
+        """
+        spilled = list(self._spilled.values())
+        return [*spilled, *[writes.prepare_copy() for writes in spilled if writes.is_open]]
 
 
 class Spilling(Protocol):

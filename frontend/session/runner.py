@@ -82,6 +82,7 @@ class Runner:
         state = self.state
         block = self._block
         state.transaction = transaction
+        state.reader = None  # it would keep an earlier transaction's writes
         state.parameters = parameters
         state.processed = 0
         state.deferred = block.deferred
