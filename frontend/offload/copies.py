@@ -22,6 +22,7 @@ import pickle
 import signal
 import socket
 import sys
+import weakref
 from collections import Counter, deque
 from collections.abc import Callable, Generator, Iterable
 from functools import partial
@@ -164,6 +165,8 @@ class Copies:
         session = at_work(frame)
         if session is None or session.tasks.node_waits:
             return
+        if any(copy.tasks is session.tasks and copy.is_unwinding for copy in self.running):
+            return  # generators that `Left` closes on its way do not see it in exc_info
         if session.tasks.is_running_here:
             if works_for_all(frame):
                 session.tasks.give_way()
@@ -173,8 +176,7 @@ class Copies:
                 session.tasks.give_way(seconds)
         copy = self.fork(session)
         if copy is not None:
-            session.connection.loop.call_soon(copy.end_unless_followed)
-            raise Left(copy)
+            raise copy.left()
 
     def fork(self, session: PortableSession) -> Copy | None:
         """Copy the node as it stands. None: this is the copy.
@@ -299,6 +301,7 @@ class Copy:
         self._open = True
         self.is_stopped = False
         self._is_followed = False
+        self._left: weakref.ref[Left] | None = None
         self._status: int | None = None  # how the process has ended
         self._processor_ticks = -1
         self._silent_count = 0
@@ -312,6 +315,18 @@ class Copy:
         """It is its turn."""
         self.is_stopped = False
         os.kill(self._process, signal.SIGCONT)
+
+    def left(self) -> Left:
+        """Return the exception that unwinds the statement in the node. Its handler must call `follow` before the loop runs."""
+        left = Left(self)
+        self._left = weakref.ref(left)
+        self._loop.call_soon(self.end_unless_followed)
+        return left
+
+    @property
+    def is_unwinding(self) -> bool:
+        """Tell whether that exception is on its way to the handler. One that Python has ignored no longer exists."""
+        return not self._is_followed and self._left is not None and self._left() is not None
 
     def end_unless_followed(self) -> None:
         """Python ignores what is raised while it frees something. Then the work has gone on in the node, and the copy is one too many."""
