@@ -18,7 +18,7 @@ from pathlib import Path
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from rocksdict import Options, Rdict
+from rocksdict import Options, Rdict, RdictIter
 
 from frontend.errors import SqlError
 from frontend.isolation.transaction import (
@@ -152,9 +152,9 @@ def test_copies_of_the_node_are_prepared_for_open_files_only(store: VersionedSto
     transaction.put(b"k03", b"", INSERT)
     assert transaction.overflow is not None
     assert isinstance(transaction.writes, SpilledWrites)
-    assert len(transaction.overflow.prepare_copy()) == 1
+    assert [type(kept) for kept in transaction.overflow.prepare_copy()] == [SpilledWrites, RdictIter]
     transaction.writes.close()
-    assert transaction.overflow.prepare_copy() == []
+    assert [type(kept) for kept in transaction.overflow.prepare_copy()] == [SpilledWrites]
 
 
 def large(store: VersionedStore, directory: Path, memory_bytes_max: int) -> Transaction:

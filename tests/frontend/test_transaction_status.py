@@ -95,7 +95,8 @@ def test_an_id_is_assigned_by_whoever_asks_or_writes(boreal: Server) -> None:
 
 def test_a_statement_that_waits_can_be_cancelled(boreal: Server) -> None:
     with boreal.connect() as connection:
-        connection.execute("set statement_timeout = 100")
+        connection.execute("begin; set local statement_timeout = 100")
         with pytest.raises(errors.QueryCanceled):
             connection.execute("select pg_sleep(60)")
+        connection.execute("rollback")
         assert value(connection, "select pg_sleep(0.001)") == ""
