@@ -2,7 +2,7 @@
 
 A node that cannot open the next segment of its journal has to stop. So clients are never given the last descriptors, however many come:
 connections beyond `connections_max` are refused with 53300, those that have not said who they are displace each other
-(`journal.strangers`), and what one turn of the event loop accepts before that takes effect is bounded by the listeners' queues.
+(`journal.pending_connections`), and what one turn of the event loop accepts before that takes effect is bounded by the listeners' queues.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 import resource
 
 from frontend.http import port
-from journal.raft import accepting
+from journal.raft import listener
 
 _UNLIMITED = 1 << 20
 """What "unlimited" is taken for."""
@@ -36,4 +36,4 @@ def strangers_max(limit: int) -> int:
 
 def clients_max(limit: int) -> int:
     """How many authenticated clients there may be, as far as descriptors go."""
-    return limit // 2 - strangers_max(limit) - port.COUNT_MAX - accepting.STRANGERS_MAX
+    return limit // 2 - strangers_max(limit) - port.COUNT_MAX - listener.STRANGERS_MAX

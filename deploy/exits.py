@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 
 from journal.errors import CorruptData, NodeFatal
-from journal.feeds.base import BaseReceived
+from journal.feeds.base_transfer import BaseReceived
 
 EXIT_ERROR = 1
 """Wrong settings, a port that is taken, a directory in use; for `verify`: something does not hold."""

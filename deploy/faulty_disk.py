@@ -19,7 +19,7 @@ import time
 
 from deploy.faults import Faults
 from journal.environment import DiskFile, Done, Synchronizer
-from journal.log.synchronizer import ThreadSynchronizer, synchronizer_for
+from journal.log.fsync import ThreadSynchronizer, synchronizer_for
 from journal.runtime.host import SystemDisk, SystemFile, open_descriptor
 
 

@@ -19,8 +19,8 @@ from pathlib import Path
 from journal.environment import Disk
 from journal.errors import BorealError, CorruptData
 from journal.event import Event
-from journal.feeds.base import RECEIVED_FILES_NAME, RECEIVED_NAME, read_received
-from journal.log.eventsegments import begin_log
+from journal.feeds.base_transfer import RECEIVED_FILES_NAME, RECEIVED_NAME, read_received
+from journal.log.event_segments import begin_log
 from journal.runtime.replica import Replica
 from storage.base import restore, synchronize_directory
 from storage.versions import DamagedView

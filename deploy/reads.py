@@ -25,7 +25,7 @@ from frontend.errors import SqlError
 from frontend.reads import BarrierDone
 from journal.environment import WallClock
 from journal.event import Verdict
-from journal.runtime.reading import Reads
+from journal.runtime.reads import Reads
 
 ERROR_US_MAX = 10_000
 """A clock whose error may be larger is of no use for reads."""

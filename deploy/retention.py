@@ -19,10 +19,10 @@ from pathlib import Path
 from typing import NamedTuple
 
 from journal.errors import BorealError, CorruptData
-from journal.feeds.catchup import NotReady
-from journal.log.eventlog import EventLog
-from journal.log.eventsegments import Beginning
-from journal.runtime.housekeeping import Housekeeper
+from journal.feeds.catch_up import NotReady
+from journal.log.event_log import EventLog
+from journal.log.event_segments import Beginning
+from journal.runtime.compaction import Housekeeper
 from storage.base import advance, open_base, renew
 from storage.view import View
 
@@ -158,7 +158,7 @@ class Retention:
 
     @asynccontextmanager
     async def lend(self) -> AsyncIterator[str]:
-        """See `journal.feeds.base.BaseKeeper`."""
+        """See `journal.feeds.base_transfer.BaseKeeper`."""
         if self._alone.locked() or not self._path.exists():
             raise NotReady("the base takes in events, or is not there")
         async with self._alone:

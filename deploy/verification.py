@@ -21,8 +21,8 @@ from deploy.following import BASE_NAME
 from frontend.sql.ddl.integrity import NAMED_MAX, Integrity, check_integrity
 from journal.errors import CorruptData
 from journal.event import Event
-from journal.log.eventlog import EventLog
-from journal.log.raftlog import RaftLog
+from journal.log.event_log import EventLog
+from journal.log.raft_log import RaftLog
 from journal.runtime.host import real_environment
 from storage.base import restore
 from storage.view import Difference, View, apply_all, compare

@@ -186,7 +186,7 @@ class Environment:
     """Everything that journal code takes from outside.
 
     Attributes:
-        synchronizer: how to wait for the disk; None: the best that the host has (`journal.log.synchronizer`).
+        synchronizer: how to wait for the disk; None: the best that the host has (`journal.log.fsync`).
     """
 
     clock: WallClock

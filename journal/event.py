@@ -15,7 +15,7 @@ relation storage id (big endian), 2 bytes index id, then the encoded columns; th
 A transaction larger than one block travels as `Fragment`s, then a `Proposal` whose `fragments` counts them. Its event
 is published in parts: several `Event`s with the same position and timestamp, all but the last with `more` set. A view
 writes each part and moves its frontier only with the last one, so that the transaction becomes visible atomically and
-no reader ever holds more than one part in memory. A value that is larger than a fragment is divided, too (`journal.pieces`).
+no reader ever holds more than one part in memory. A value that is larger than a fragment is divided, too (`journal.value_chunks`).
 
 Hot path. Structs are not garbage-collected (they hold no cycles) and writes are tuples: a proposal of one row encodes
 in about 0.3 µs and decodes in 0.7 µs. tests/journal/bench_commit.py guards it.
@@ -69,7 +69,7 @@ class WriteKind(enum.IntEnum):
     MOVED = 12
     """A row as it was, in a new storage of its table: nobody else knows that storage, and a change stream passes it over."""
     PIECE = 13
-    """A part of the value, which goes on with the next write of the same key; in fragments only (`journal.pieces`)."""
+    """A part of the value, which goes on with the next write of the same key; in fragments only (`journal.value_chunks`)."""
 
 
 class LockStrength(enum.IntEnum):

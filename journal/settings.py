@@ -17,7 +17,7 @@ class ReplicaSettings:
     cluster: str = "boreal"
     directory: str = "journal"
     base_directory: str = ""
-    """Where a base goes that is received from another member (`journal.feeds.base`); empty: this member can do without, or stops."""
+    """Where a base goes that is received from another member (`journal.feeds.base_transfer`); empty: this member can do without, or stops."""
     joining: bool = False
     """An empty directory is to be filled from the others, and the node waits to be added; otherwise it is a founder's."""
     witness: bool = False

@@ -36,7 +36,7 @@ import msgspec
 from rocksdict import WriteBatch
 
 from journal.event import Event, Write, WriteKind
-from journal.pieces import Joiner
+from journal.value_chunks import Joiner
 from storage import keys
 from storage.catalog import CATALOG_STORAGE_ID, FIRST_USER_STORAGE_ID
 from storage.mvcc import VersionedStore

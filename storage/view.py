@@ -43,7 +43,7 @@ from rocksdict import BlockBasedOptions, Cache, DBCompressionType, Options, Rdic
 
 from journal.errors import CorruptData
 from journal.event import Event, Write
-from journal.pieces import Joiner
+from journal.value_chunks import Joiner
 from storage import keys, past
 from storage.catalog import (
     CATALOG_STORAGE_ID,

@@ -16,9 +16,9 @@ from typing import NamedTuple
 from deploy.backup.target import BackupError, Removed
 from journal.errors import CorruptData
 from journal.event import chain_hash, decode_event_head
-from journal.log.eventlog import FIRST_LSN
-from journal.log.eventrecords import KIND_EVENTS, KIND_HEADER, OPEN_KINDS, bodies_of
-from journal.log.eventsegments import SegmentHeader, decode_header
+from journal.log.event_log import FIRST_LSN
+from journal.log.event_records import KIND_EVENTS, KIND_HEADER, OPEN_KINDS, bodies_of
+from journal.log.event_segments import SegmentHeader, decode_header
 from journal.log.segment import READ_BYTES_DEFAULT, Record, scan
 from journal.log.timelines import Timelines, load_timelines
 from journal.runtime.host import SystemDisk

@@ -14,8 +14,8 @@ from deploy.backup.catalogue import Piece, short_hash
 from deploy.backup.journalreader import JournalReader, Place
 from deploy.backup.target import BackupError
 from journal.errors import CorruptData
-from journal.log.eventrecords import KIND_HEADER
-from journal.log.eventsegments import FORMAT_VERSION, SegmentHeader, decode_header
+from journal.log.event_records import KIND_HEADER
+from journal.log.event_segments import FORMAT_VERSION, SegmentHeader, decode_header
 from journal.log.segment import OVERHEAD_BYTES, Record, encode_record, read_stream
 
 BYTES_MAX = 64 << 20

@@ -32,12 +32,12 @@ from deploy.following import BASE_NAME, VIEW_NAME
 from journal.configuration import Peer
 from journal.errors import CorruptData
 from journal.event import Event, decode_event_head
-from journal.log.eventlog import EventLog
-from journal.log.eventrecords import EVENT_PREFIX_BYTES, KIND_EVENTS, bodies_of
-from journal.log.eventsegments import SegmentHeader, begin_log
+from journal.log.event_log import EventLog
+from journal.log.event_records import EVENT_PREFIX_BYTES, KIND_EVENTS, bodies_of
+from journal.log.event_segments import SegmentHeader, begin_log
 from journal.log.segment import Record
-from journal.runtime.beginning import FIRST_INDEX, begin_cluster
 from journal.runtime.host import SystemDisk
+from journal.runtime.restore_bootstrap import FIRST_INDEX, begin_cluster
 from storage.base import copy_durably, synchronize_directory
 from storage.view import View
 

@@ -16,7 +16,7 @@ from deploy.backup.taking import read_mark
 from deploy.backup.target import BackupError, Missing
 from journal.errors import CorruptData
 from journal.event import chain_hash
-from journal.log.eventrecords import KIND_EVENTS, OPEN_KINDS, bodies_of
+from journal.log.event_records import KIND_EVENTS, OPEN_KINDS, bodies_of
 
 REMAINS_SECONDS = 24 * 3600.0
 """A base whose manifest is not there after such a time will never have one."""

@@ -1,6 +1,6 @@
 """Positions in the journal, and messages for those who follow it (PostgreSQL's manual, 9.27.3, 9.27.4 and 9.27.6).
 
-What PostgreSQL calls the write-ahead log is the event log here (`journal.log.eventlog`): an LSN means the same at every node. No file of it has the
+What PostgreSQL calls the write-ahead log is the event log here (`journal.log.event_log`): an LSN means the same at every node. No file of it has the
 name that pg_walfile_name gives; tools that count in segments of 16 MB get along with it.
 """
 

@@ -37,7 +37,7 @@ class Analyst:
     """Keeps the statistics of one node's tables.
 
     Args:
-        at_leisure: calls a function when there is time (`journal.leisure`).
+        at_leisure: calls a function when there is time (`journal.pacing`).
     """
 
     def __init__(self, view: View, statistics: Statistics, at_leisure: Callable[[Callable[[], None]], None]) -> None:

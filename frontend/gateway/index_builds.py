@@ -13,7 +13,7 @@ Only the keys of a unique index are checked both ways, as they have to be. No ba
 tables, an older release knows no jobs), a job stands still, and after `GONE_SECONDS` any node takes it up. Should two do so, each batch of theirs writes the same row, and one of them is refused:
 nothing happens twice, and who was refused leaves the job to the other.
 
-**Manners.** A batch is bounded in rows and bytes, its steps are work at leisure (`journal.leisure`), and so is its COMMIT small enough to hold up nobody's.
+**Manners.** A batch is bounded in rows and bytes, its steps are work at leisure (`journal.pacing`), and so is its COMMIT small enough to hold up nobody's.
 """
 
 from __future__ import annotations

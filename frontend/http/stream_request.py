@@ -17,8 +17,8 @@ from frontend.stream.cursors import Cursor, format_lsn, parse_cursor
 from frontend.stream.jsonlines import WORDS, Format, Moment
 from frontend.stream.selection import OPERATIONS, parse_tables
 from frontend.stream.tail import Tail
-from journal.log.eventlog import FIRST_LSN
-from journal.log.places import lsn_of, position_after, position_behind
+from journal.log.event_log import FIRST_LSN
+from journal.log.lookup import lsn_of, position_after, position_behind
 
 HEARTBEAT_SECONDS = 10.0
 HEARTBEAT_SECONDS_MIN = 0.1

@@ -1,6 +1,6 @@
 """The HTTP port's connections, few enough that none keeps others out.
 
-Everybody is a stranger (`journal.strangers`) from accept on, and is heard of with each request. Most stay one to the end; who has logged in to
+Everybody is a stranger (`journal.pending_connections`) from accept on, and is heard of with each request. Most stay one to the end; who has logged in to
 follow the change stream is `welcome`, and may be silent for as long as he likes. aiohttp itself bounds neither how many connections there are nor
 how long one may take for its first request.
 """
@@ -21,7 +21,7 @@ from frontend.http.tls import TlsTransport
 from frontend.wire.handshakes import Handshakes
 from frontend.wire.keepalive import watch
 from frontend.wire.tls import FIRST_BYTE, ServerTls, TlsChannel
-from journal.strangers import Strangers
+from journal.pending_connections import Strangers
 
 logger = logging.getLogger(__name__)
 

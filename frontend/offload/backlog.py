@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from frontend.offload.errands import Errand, run_errand
 from frontend.offload.tasks import TICK
 from frontend.stream.decoder import Decoder
-from journal.log.places import lsn_of
+from journal.log.lookup import lsn_of
 from storage.beforeimages import HistoryRemoved
 
 if TYPE_CHECKING:

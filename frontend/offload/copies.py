@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from frontend.offload.leaving import Work
     from frontend.offload.portable import PortableSession
     from frontend.sql.ddl.sequences import Used, ValueRun
-    from journal.proposals.transactionids import TransactionIds
+    from journal.proposals.transaction_ids import TransactionIds
     from storage.view import View
 
 FORK_SHARE = 10

@@ -39,7 +39,7 @@ from frontend.stream.history import History
 from frontend.stream.losses import losses
 from frontend.types.datetime import UNIX_EPOCH_MICROSECONDS
 from frontend.wire.messages import admin_shutdown
-from journal.log.places import author_of, positions_between, some_records
+from journal.log.lookup import author_of, positions_between, some_records
 from storage import keys
 from storage.catalog import FIRST_USER_STORAGE_ID, Table, is_temporary
 from storage.messages import StoredMessage, StoredNotification
@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     from frontend.session.sender import Sender
     from frontend.stream.slots import Done
     from journal.event import Provenance
-    from journal.log.eventlog import EventLog, Found, Place
+    from journal.log.event_log import EventLog, Found, Place
     from storage.catalog import Sequence
 
 ALL_TABLES = keys.prefix(FIRST_USER_STORAGE_ID, 0), b"\xff" * keys.PREFIX_LENGTH

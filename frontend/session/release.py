@@ -14,7 +14,7 @@ from typing import Any
 
 from frontend.isolation.claims import Claims
 from frontend.isolation.transaction import Transaction
-from journal.leisure import OTHERS_SHARE
+from journal.pacing import OTHERS_SHARE
 from storage.spilled import SpilledWrites, in_memory
 
 LARGE_BYTES = 4 << 20

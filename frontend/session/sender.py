@@ -24,7 +24,7 @@ from frontend.stream.slots import PROGRESS_SECONDS, Done, Slot, lost, removed
 from frontend.wire import messages
 from frontend.wire.admission import credential_revoked
 from journal.errors import BorealError
-from journal.log.places import position_behind
+from journal.log.lookup import position_behind
 from storage.beforeimages import HistoryRemoved
 from storage.catalog import Role
 

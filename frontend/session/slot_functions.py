@@ -19,7 +19,7 @@ from frontend.stream.cursors import format_lsn
 from frontend.stream.output_options import Option, OutputOptions, output_of
 from frontend.stream.permission import Permission
 from frontend.stream.slots import Slot, lost, removed, require_database, snapshot_name
-from journal.log.places import position_after, position_behind
+from journal.log.lookup import position_after, position_behind
 from storage.beforeimages import HistoryRemoved
 from storage.catalog import Role
 

@@ -26,8 +26,8 @@ import msgspec
 from frontend.stream.changes import Change, Definition, Message, Operation, Part, TableName
 from frontend.stream.relations import KeyOnly, Relations, StreamedRelation
 from journal.event import Event, Write, WriteKind
-from journal.log.eventlog import Located
-from journal.pieces import Joiner
+from journal.log.event_log import Located
+from journal.value_chunks import Joiner
 from storage import keys
 from storage.beforeimages import BeforeImages, HistoryRemoved
 from storage.catalogs import Catalogs

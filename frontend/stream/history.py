@@ -27,9 +27,9 @@ from frontend.types import oids
 from frontend.types.datetime import UNIX_EPOCH_MICROSECONDS
 from frontend.types.jsondata import canonical_jsonb, key_order
 from journal.event import Event, WriteKind, decode_event, decode_event_head
-from journal.log.eventlog import Found, Located, Place
-from journal.log.eventrecords import EVENT_PREFIX_BYTES, KIND_EVENTS, bodies_of
-from journal.pieces import Joiner
+from journal.log.event_log import Found, Located, Place
+from journal.log.event_records import EVENT_PREFIX_BYTES, KIND_EVENTS, bodies_of
+from journal.value_chunks import Joiner
 from storage import keys
 from storage.catalog import Table
 from storage.messages import MESSAGES_PREFIX

@@ -13,7 +13,7 @@ from frontend.isolation.conflicts import Conflict
 from frontend.rights import readable_columns
 from frontend.stream.history import jsonb_object, members
 from journal.event import NO_PROVENANCE, Provenance
-from journal.proposals.transactionids import NODE_BITS
+from journal.proposals.transaction_ids import NODE_BITS
 from storage.catalog import READ_ALL_STATS_ROLE_OID, Schema, Table
 
 CLOCKS_APART_US_MAX = 1_000_000

@@ -12,13 +12,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
-from journal.log.places import event_behind
+from journal.log.lookup import event_behind
 
 if TYPE_CHECKING:
     from frontend.errors import SqlError
     from frontend.stream.slots import Slot, Slots
     from journal.event import Verdict
-    from journal.log.eventlog import EventLog
+    from journal.log.event_log import EventLog
 
 Status = Literal["reserved", "extended", "unreserved", "lost"]
 """pg_replication_slots.wal_status: kept anyway; kept for the slot; about to be given up; given up."""

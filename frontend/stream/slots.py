@@ -29,7 +29,7 @@ from frontend.stream.commands import NAME_BYTES_MAX
 from frontend.stream.cursors import format_lsn
 from frontend.stream.tail import Tail
 from journal.event import NO_PROVENANCE, Outcome, Proposal, Provenance, Verdict, Write, WriteKind
-from journal.log.places import lsn_of
+from journal.log.lookup import lsn_of
 from journal.log.timelines import Timelines
 from storage import keys
 from storage.catalog import DATABASE_OID

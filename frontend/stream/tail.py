@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator
 
 from frontend.stream.changes import Part, TableName
 from frontend.stream.decoder import Decoder
-from journal.log.eventlog import EventLog, Located, Place
+from journal.log.event_log import EventLog, Located, Place
 from storage.view import View
 
 INTERVAL_SECONDS = 0.004

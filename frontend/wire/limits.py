@@ -25,7 +25,7 @@ class WireLimits:
             mark, above which the client counts as a slow reader.
         authentication_seconds_max: from accept to an authenticated session.
         authenticating_count_max: connections that have not authenticated; one more takes the place of the longest silent
-            one (`journal.strangers`).
+            one (`journal.pending_connections`).
         authenticating_address_count_max: how many of one address may be silent for longer than a moment.
         connection_count_max: authenticated connections; 53300 above.
         superuser_reserved_count: how many of these are kept for superusers.

@@ -23,7 +23,7 @@ from frontend.wire.session_contract import SessionFactory, Startup
 from frontend.wire.startup import ClientStart
 from frontend.wire.tls import ServerTls, TlsChannel
 from frontend.wire.turn import LoopTurn
-from journal.strangers import Strangers
+from journal.pending_connections import Strangers
 
 logger = logging.getLogger(__name__)
 

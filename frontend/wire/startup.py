@@ -7,7 +7,7 @@
     StartupMessage ─▶ access rule ─▶ roles known ─▶ trust | peer | cert | SASL exchange | password, token ─▶ PostgresConnection takes the transport over
 
 Everything a stranger can make us do happens here, so everything is bounded: the packet's length, the messages of the
-exchange, the time, and how many such connections there are (`journal.strangers`). A first packet that makes no sense gets no
+exchange, the time, and how many such connections there are (`journal.pending_connections`). A first packet that makes no sense gets no
 answer, like in PostgreSQL; after that, errors are FATAL ErrorResponses.
 """
 
@@ -33,7 +33,7 @@ from frontend.wire.handshakes import Handshakes
 from frontend.wire.limits import WireLimits
 from frontend.wire.session_contract import Startup
 from frontend.wire.tls import ALPN, FIRST_BYTE, ServerTls, TlsChannel
-from journal.strangers import Strangers, network_of
+from journal.pending_connections import Strangers, network_of
 
 logger = logging.getLogger(__name__)
 

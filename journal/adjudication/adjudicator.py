@@ -42,7 +42,7 @@ from typing import NamedTuple, Protocol
 
 import msgspec
 
-from journal.adjudication.touches import (
+from journal.adjudication.conflict_keys import (
     CONFLICT_SUM,
     EXCLUSIVE,
     NONE,

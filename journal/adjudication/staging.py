@@ -15,8 +15,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from journal.adjudication.ahead import Ahead
-from journal.adjudication.touches import STRENGTH, TouchedKeys, Touches
+from journal.adjudication.conflict_keys import STRENGTH, TouchedKeys, Touches
+from journal.adjudication.early_apply import Ahead
 from journal.event import RELATION_BYTES, Fragment, Lock, Write, decode_writes
 from journal.settings import BULK_KEYS_MAX_DEFAULT
 

@@ -2,7 +2,7 @@
 
 A feed reads from the event log also when it has caught up, so it needs no buffer of its own and a slow follower costs
 nobody anything: it is simply further behind. Between events it sleeps until the replica's frontier moves. Events come in
-batches of bounded size; a large event comes in its parts, and its largest values in pieces (`journal.pieces`).
+batches of bounded size; a large event comes in its parts, and its largest values in pieces (`journal.value_chunks`).
 
 The remote half, the same over a connection, belongs to the cluster.
 """
@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator
 from typing import Protocol
 
 from journal.event import Event
-from journal.log.eventlog import EventLog
+from journal.log.event_log import EventLog
 
 BATCH_EVENTS_MAX = 256
 BATCH_BYTES_MAX = 1 << 20

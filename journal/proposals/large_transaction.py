@@ -1,6 +1,6 @@
 """The sending half of a large transaction: writes in fragments, ahead of the proposal, with back-pressure.
 
-A value of more than half an entry is divided (`journal.pieces`), each piece a fragment of its own.
+A value of more than half an entry is divided (`journal.value_chunks`), each piece a fragment of its own.
 
 The receiving half, on every replica, is `journal.adjudication.staging`.
 """
@@ -14,9 +14,9 @@ from typing import NamedTuple, Protocol
 import msgspec
 
 from journal.adjudication.adjudicator import LOCK_OF_STRENGTH, relations_of
-from journal.adjudication.touches import STRENGTH
+from journal.adjudication.conflict_keys import STRENGTH
 from journal.event import FIRST_TABLE, Fragment, Lock, Outcome, Proposal, Verdict, Write, decode_writes, encode_writes
-from journal.pieces import cut
+from journal.value_chunks import cut
 
 _WRITE_OVERHEAD_BYTES = 12
 _LOCKS_PER_FRAGMENT = 4096

@@ -18,18 +18,18 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from itertools import chain
 
-from journal.adjudication.statemachine import StateMachine
+from journal.adjudication.state_machine import StateMachine
 from journal.clock import HybridClock
 from journal.event import Outcome, Proposal, Verdict, encode_block
-from journal.log.eventlog import EventLog
-from journal.log.raftlog import RaftLog
+from journal.log.event_log import EventLog
+from journal.log.raft_log import RaftLog
 from journal.proposals.fairness import Fairness
 from journal.proposals.group_commit import Wait, group_commit_for
 from journal.proposals.pending import Callback, LateEntry, Ordered, Waiting
 from journal.raft.consensus import Consensus
 from journal.raft.forwarding import Forwarder
+from journal.raft.leadership_transfer import Transfer
 from journal.raft.membership import Membership
-from journal.raft.transfer import Transfer
 from journal.settings import ReplicaSettings
 
 logger = logging.getLogger(__name__)

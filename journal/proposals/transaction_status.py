@@ -21,7 +21,7 @@ its node (or a little later, after a restart). `CLOCKS_APART_US_MAX` is how wron
 future belongs to no transaction yet.
 
 Usually nothing is read from the disk, because the adjudicator knows what has committed lately. Otherwise the event
-log is read from then on, a slice at a time, and once for all who ask (`journal.log.committed`).
+log is read from then on, a slice at a time, and once for all who ask (`journal.log.committed_ids`).
 """
 
 from __future__ import annotations
@@ -30,12 +30,12 @@ import asyncio
 import enum
 from typing import Protocol
 
-from journal.adjudication.statemachine import StateMachine
+from journal.adjudication.state_machine import StateMachine
 from journal.clock import HybridClock
 from journal.event import Proposal, Verdict
-from journal.log.eventlog import EventLog
+from journal.log.event_log import EventLog
 from journal.proposals.queue import ProposalQueue
-from journal.proposals.transactionids import NODE_BITS, TransactionIds, node_of_transaction
+from journal.proposals.transaction_ids import NODE_BITS, TransactionIds, node_of_transaction
 from journal.reads.barriers import ReadCallback
 
 CLOCKS_APART_US_MAX = 300_000_000
@@ -53,7 +53,7 @@ class TransactionStatus(enum.Enum):
 
 
 class StrongReads(Protocol):
-    """See `journal.runtime.reading.Reads`."""
+    """See `journal.runtime.reads.Reads`."""
 
     def barrier(self, callback: ReadCallback) -> None:
         """Call back when this node has applied everything that a client can have been told of."""

@@ -69,7 +69,7 @@ from pysyncobj.node import Node
 
 from journal.environment import Environment, RandomSource
 from journal.errors import NodeFatal
-from journal.log.raftlog import RaftLog
+from journal.log.raft_log import RaftLog
 from journal.raft.replication import NAME, Replication, Timing
 from journal.raft.transport import Message, PeerNode, PeerTransport
 
@@ -116,7 +116,7 @@ def _require() -> None:
 
 
 def _is_news(record: logging.LogRecord) -> bool:
-    """Not the report that applied entries are truncated: the log makes that harmless (see `journal.log.raftlog`)."""
+    """Not the report that applied entries are truncated: the log makes that harmless (see `journal.log.raft_log`)."""
     return "truncating already-applied log entries" not in str(record.msg)
 
 

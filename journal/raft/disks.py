@@ -1,7 +1,7 @@
 """Whose disk is slow. Each member tells the others how long its own takes to make the log durable, with its answers about the time.
 
 A commit waits for the leader's disk, and for those of a majority. So one slow disk harms nobody but the clients of its own node, unless it is
-the leader's: then `journal.raft.transfer` has another member lead.
+the leader's: then `journal.raft.leadership_transfer` has another member lead.
 """
 
 from __future__ import annotations

@@ -19,7 +19,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 
 from journal.configuration import Configuration, Member, Peer, decode_configuration
-from journal.log.raftlog import RaftLog
+from journal.log.raft_log import RaftLog
 from journal.raft.consensus import Consensus
 from journal.raft.transport import PeerTransport
 

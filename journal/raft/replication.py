@@ -20,7 +20,7 @@ from typing import Protocol
 from pysyncobj.node import Node
 
 from journal.environment import WallClock
-from journal.log.raftlog import Entry, RaftLog
+from journal.log.raft_log import Entry, RaftLog
 from journal.raft.transport import PeerTransport
 
 WITNESS_SECONDS = 0.025

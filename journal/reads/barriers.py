@@ -105,7 +105,7 @@ class ReadBarriers:
         return bool(self._collecting or self._asked or self._waiting or self._questions)
 
     def request(self, callback: ReadCallback, *, for_client: bool = True) -> None:
-        """See `journal.runtime.reading.Reads.barrier`."""
+        """See `journal.runtime.reads.Reads.barrier`."""
         if self._consensus.may_answer():
             target = self._target()
             if self._applied() >= target:

@@ -11,7 +11,7 @@ that it or its voters have heard of, whichever is later. So a promise can be bro
 than that, of a leader whose voters all missed the promise. Like every clock error this costs recency, not isolation: what
 a snapshot holds is decided by log order.
 
-A leader whose clock the others' contradict promises nothing (`journal.reads.clockwatch`).
+A leader whose clock the others' contradict promises nothing (`journal.reads.clock_skew`).
 
 With `commit_lead_ms` the hybrid clock runs ahead of the host's, so what is promised lies in the future, and a reader with
 a good clock finds "now" closed already.
@@ -84,7 +84,7 @@ class ClosedTimestamp:
             self._let_go()
 
     def wait(self, timestamp_us: int, callback: ReadCallback, timeout_seconds: float) -> None:
-        """See `journal.runtime.reading.Reads.wait_closed`."""
+        """See `journal.runtime.reads.Reads.wait_closed`."""
         if self.closed_us >= timestamp_us:
             callback(None)
         elif len(self._waiters) >= WAITERS_MAX:

@@ -14,7 +14,7 @@ at the follower, 42 % at the witness.
 **Large transactions.** Writes beyond one entry travel as fragments, ordered like everything else and kept in the Raft
 log (`journal.adjudication.staging`). When their proposal commits, the event is published part by part, one turn of the loop each, so
 that other work goes on between; nothing after it is applied before its end. A view that can have the rows before takes them as they come
-(`journal.adjudication.ahead`), which leaves little to wait for.
+(`journal.adjudication.early_apply`), which leaves little to wait for.
 
 Measured (tests/journal/bench_commit.py): see DESIGN.md.
 """
@@ -24,21 +24,21 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 
-from journal.adjudication.ahead import Ahead, EarlyView
-from journal.adjudication.statemachine import StateMachine, Subscriber
+from journal.adjudication.early_apply import Ahead, EarlyView
+from journal.adjudication.state_machine import StateMachine, Subscriber
 from journal.clock import HybridClock
 from journal.environment import WallClock
 from journal.errors import BorealError
 from journal.event import Block, EntryKind, Fragment, Outcome, Verdict, decode_entry
-from journal.log.eventlog import EventLog
-from journal.log.raftlog import RaftLog
+from journal.log.event_log import EventLog
+from journal.log.raft_log import RaftLog
 from journal.proposals.pending import Callback, Ordered
 from journal.proposals.queue import ProposalQueue
 from journal.raft.consensus import Consensus
 from journal.raft.forwarding import Forwarder
 from journal.raft.membership import Membership
-from journal.reads.clockwatch import ClockWatch
-from journal.runtime.lifetime import Lifetime
+from journal.reads.clock_skew import ClockWatch
+from journal.runtime.lifecycle import Lifetime
 from journal.runtime.recovery import load_fragment
 from journal.settings import ReplicaSettings
 
@@ -120,7 +120,7 @@ class Applier:
         """Call `subscriber(events)` for every batch of events, in order, before the verdicts of its proposals.
 
         A large event comes as several Events of one position, all but the last with `more` set, in several calls. Its largest values are
-        in pieces (`journal.pieces`).
+        in pieces (`journal.value_chunks`).
 
         Args:
             subscriber: must not raise: an exception stops the node.

@@ -8,7 +8,7 @@ There is one logical task, the chain of turns, and one invariant: **never tick w
 only durable entries of its own, everything that it wants sent waits for the next synchronization (but for new entries to order, see
 `journal.raft.consensus`), and while the disk works whatever is proposed collects into the next block: group commit, without any timer.
 The chain is written as callbacks, not as a coroutine, because it is on the path of every commit; when nothing is to do it rests and
-costs nothing. A synchronization that was waited for in place (`journal.log.synchronizer`) is over within its turn.
+costs nothing. A synchronization that was waited for in place (`journal.log.fsync`) is over within its turn.
 """
 
 from __future__ import annotations
@@ -19,21 +19,21 @@ from collections.abc import Callable
 from journal.environment import Synchronizer
 from journal.errors import NodeFatal
 from journal.histogram import Histogram
-from journal.log.raftlog import RaftLog
+from journal.log.raft_log import RaftLog
 from journal.proposals.group_commit import GroupCommit, Wait
 from journal.proposals.queue import ProposalQueue
 from journal.raft.commit_notification import CommitNotification
 from journal.raft.consensus import Consensus
 from journal.raft.forwarding import Forwarder
+from journal.raft.leadership_transfer import Transfer
 from journal.raft.membership import Membership
-from journal.raft.transfer import Transfer
 from journal.raft.transport import PeerTransport
 from journal.runtime.applier import Applier
-from journal.runtime.housekeeping import Housekeeper
-from journal.runtime.lifetime import Lifetime
+from journal.runtime.compaction import Housekeeper
+from journal.runtime.lifecycle import Lifetime
 from journal.runtime.members import Members
-from journal.runtime.proposing import Proposer
-from journal.runtime.reading import Reads
+from journal.runtime.proposer import Proposer
+from journal.runtime.reads import Reads
 from journal.settings import ReplicaSettings
 
 _AVERAGED_COUNT = 8

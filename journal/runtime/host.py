@@ -16,7 +16,7 @@ from typing import Any
 
 from journal.environment import ClockErrorSource, ConnectionHandler, Environment
 from journal.frames import PeerReader
-from journal.raft import accepting
+from journal.raft import listener
 
 
 class SystemClock:
@@ -232,14 +232,14 @@ class SystemNetwork:
 
     async def listen(
         self, handler: ConnectionHandler, host: str, port: int, tls: ssl.SSLContext | None
-    ) -> accepting.PeerListener:
-        """See journal.raft.accepting."""
+    ) -> listener.PeerListener:
+        """See journal.raft.listener."""
 
         async def watched(reader: PeerReader, writer: asyncio.StreamWriter) -> None:
             _watch(writer)
             await handler(reader, writer)
 
-        return await accepting.listen(watched, host, port, tls)
+        return await listener.listen(watched, host, port, tls)
 
     async def connect(
         self, host: str, port: int, tls: ssl.SSLContext | None

@@ -13,17 +13,17 @@ from journal.configuration import Added, Change, Configuration, Member, changed,
 from journal.environment import Environment
 from journal.errors import MemberRemoved, NodeFatal
 from journal.event import Outcome, Verdict
-from journal.log.raftlog import RaftLog
+from journal.log.raft_log import RaftLog
 from journal.proposals.pending import Callback, Waiting
 from journal.proposals.queue import ProposalQueue
 from journal.raft.consensus import Consensus
 from journal.raft.identity import Identities, another_directory
+from journal.raft.leadership_transfer import Transfer, TransferCallback
 from journal.raft.membership import Membership
 from journal.raft.replication import Timing
-from journal.raft.transfer import Transfer, TransferCallback
 from journal.raft.transport import PeerTransport, Standing, TurnedAway
 from journal.runtime.applier import Applier
-from journal.runtime.lifetime import Lifetime
+from journal.runtime.lifecycle import Lifetime
 from journal.settings import ReplicaSettings
 
 logger = logging.getLogger(__name__)

@@ -10,13 +10,13 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from journal.adjudication.adjudicator import Adjudicator
-from journal.adjudication.statemachine import StateMachine
+from journal.adjudication.state_machine import StateMachine
 from journal.environment import Disk
 from journal.errors import CorruptData, NodeFatal
 from journal.event import Block, EntryKind, Fragment, decode_entry
-from journal.feeds.catchup import Mark, read_mark
-from journal.log.eventlog import EventLog
-from journal.log.raftlog import RaftLog
+from journal.feeds.catch_up import Mark, read_mark
+from journal.log.event_log import EventLog
+from journal.log.raft_log import RaftLog
 from journal.log.snapshot import Snapshot, load_snapshot
 from journal.settings import ReplicaSettings
 

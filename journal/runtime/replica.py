@@ -9,15 +9,15 @@ in the list goes through an attribute that `Replica._listen` sets.
 
 | part            | keeps                                                                           | module                         |
 | --------------- | ------------------------------------------------------------------------------- | ------------------------------ |
-| `Lifetime`      | whether it runs, drains, has failed; background tasks                           | `journal.runtime.lifetime`     |
+| `Lifetime`      | whether it runs, drains, has failed; background tasks                           | `journal.runtime.lifecycle`     |
 | `Consensus`     | Raft's state, over log and transport; beside it membership, transfer, forwarder | `journal.raft`                 |
 | `ProposalQueue` | what waits to be ordered, and what is ordered and not applied                   | `journal.proposals.queue`      |
 | `Applier`       | the applied index and term, a large event under way                             | `journal.runtime.applier`      |
-| `Reads`         | strong reads, the closed timestamp, what clocks are good for                    | `journal.runtime.reading`      |
+| `Reads`         | strong reads, the closed timestamp, what clocks are good for                    | `journal.runtime.reads`      |
 | `Members`       | changes of the members, their directories                                       | `journal.runtime.members`      |
-| `Proposer`      | whether this node is cut off; it finds each proposal's way                      | `journal.runtime.proposing`    |
-| `Housekeeper`   | when the logs were looked after                                                 | `journal.runtime.housekeeping` |
-| `Feeds`         | catching up by another member's event log, and serving this one                 | `journal.runtime.feeding`      |
+| `Proposer`      | whether this node is cut off; it finds each proposal's way                      | `journal.runtime.proposer`    |
+| `Housekeeper`   | when the logs were looked after                                                 | `journal.runtime.compaction` |
+| `Feeds`         | catching up by another member's event log, and serving this one                 | `journal.runtime.feeds`      |
 | `Driver`        | whether a turn is due, whether the disk works                                   | `journal.runtime.driver`       |
 
 Restart: `journal.runtime.recovery`. Measured (tests/journal/bench_commit.py, 2-core virtual machine): see DESIGN.md.
@@ -29,25 +29,26 @@ import asyncio
 import ssl
 from collections.abc import Callable
 
-from journal.adjudication.ahead import EarlyView
-from journal.adjudication.statemachine import Frontier, StateMachine, Subscriber
+from journal.adjudication.early_apply import EarlyView
+from journal.adjudication.state_machine import Frontier, StateMachine, Subscriber
 from journal.clock import HybridClock
 from journal.configuration import Configuration, Peer, founding
 from journal.environment import Environment
 from journal.errors import BorealError, NodeFatal
 from journal.event import Outcome, Verdict
-from journal.feeds.catchup import Mark
-from journal.feeds.remotefeed import FeedServer
-from journal.log.eventlog import EventLog
-from journal.log.raftlog import RaftLog
-from journal.log.synchronizer import synchronizer_for
+from journal.feeds.catch_up import Mark
+from journal.feeds.remote_feed import FeedServer
+from journal.log.event_log import EventLog
+from journal.log.fsync import synchronizer_for
+from journal.log.raft_log import RaftLog
 from journal.proposals.queue import ProposalQueue
+from journal.proposals.transaction_ids import IdMark, TransactionIds
 from journal.proposals.transaction_status import TransactionStatus, resolve
-from journal.proposals.transactionids import IdMark, TransactionIds
 from journal.raft.commit_notification import CommitNotification
 from journal.raft.consensus import Consensus
 from journal.raft.disks import Disks
 from journal.raft.forwarding import Forwarder
+from journal.raft.leadership_transfer import Transfer
 from journal.raft.membership import Membership
 from journal.raft.messages import (
     Behind,
@@ -61,17 +62,16 @@ from journal.raft.messages import (
     Refusal,
     SideMessage,
 )
-from journal.raft.transfer import Transfer
 from journal.raft.transport import PeerTransport
-from journal.reads.clockwatch import ClockWatch
+from journal.reads.clock_skew import ClockWatch
 from journal.runtime.applier import Applier
+from journal.runtime.compaction import Housekeeper
 from journal.runtime.driver import Driver
-from journal.runtime.feeding import Feeds
-from journal.runtime.housekeeping import Housekeeper
-from journal.runtime.lifetime import Lifetime
+from journal.runtime.feeds import Feeds
+from journal.runtime.lifecycle import Lifetime
 from journal.runtime.members import Members, timing_of
-from journal.runtime.proposing import Proposer
-from journal.runtime.reading import Reads
+from journal.runtime.proposer import Proposer
+from journal.runtime.reads import Reads
 from journal.runtime.recovery import Recovered, recover
 from journal.runtime.report import MemberReport, ReplicaReport
 from journal.settings import ReplicaSettings as ReplicaSettings

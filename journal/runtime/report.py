@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from journal.configuration import Member
-from journal.reads.clockwatch import ClockOffset
+from journal.reads.clock_skew import ClockOffset
 
 
 @dataclass(frozen=True)
@@ -40,7 +40,7 @@ class ReplicaReport:
         closed_us: no event at or below this timestamp will be published here any more.
         turned_away_by: peers which say that this node is not a member, and know more than it does.
         clock_error_us: how far this host's clock may be from true time; None while that is not known.
-        clock_trusted: whether it is as good as that, as far as the others' clocks tell (`journal.reads.clockwatch`).
+        clock_trusted: whether it is as good as that, as far as the others' clocks tell (`journal.reads.clock_skew`).
     """
 
     name: str

@@ -283,7 +283,7 @@ class SimulatedDisk:
 
 
 class SimulatedSynchronizer:
-    """A `journal.log.synchronizer.Synchronizer` that takes its time.
+    """A `journal.log.fsync.Synchronizer` that takes its time.
 
     Args:
         loop: virtual time.

@@ -5,7 +5,7 @@ process, before the reader begins its next read. A read that returns less than w
 The reader's session writes nothing: it sees its own commits in any case.
 
 With `skewed_ms` the clock at the reader's node is made wrong by more than the bound it was told, once while it runs and once before it
-starts. The node has to find out, by the other members' clocks, and to ask the leader instead (`journal/reads/clockwatch.py`); when the clock
+starts. The node has to find out, by the other members' clocks, and to ask the leader instead (`journal/reads/clock_skew.py`); when the clock
 is right again it has to trust it again. No read may be stale.
 """
 

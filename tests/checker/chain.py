@@ -17,7 +17,7 @@ import hashlib
 from collections.abc import Callable, Iterable, Sequence
 
 from journal.event import GENESIS_HASH, Event, LockStrength, WriteKind, encode_event_body
-from journal.pieces import Joiner
+from journal.value_chunks import Joiner
 from tests.checker.history import Content, JournalEvent, Key, Touch
 from tests.checker.report import AnomalyKind, Findings, Report
 

@@ -143,7 +143,9 @@ def lose_disk(server: Server, others: Server) -> None:
     server.settings["joining"] = "true"
 
 
-@pytest.mark.skipif(not SOAK, reason="takes half a minute; tests/journal/test_base.py has the same in one process")
+@pytest.mark.skipif(
+    not SOAK, reason="takes half a minute; tests/journal/feeds/test_base_transfer.py has the same in one process"
+)
 def test_a_member_with_an_empty_disk(servers: list[Server]) -> None:
     chance = random.Random(1)
     first = servers[0]

@@ -26,7 +26,7 @@ import pytest
 from deploy.backup.catalogue import exact_time
 from deploy.cluster import LocalCluster
 from journal.event import Event
-from journal.log.eventlog import EventLog
+from journal.log.event_log import EventLog
 from journal.runtime.host import SystemDisk
 from loadtest.target import foreign_environment
 from tests.bucket import bucket

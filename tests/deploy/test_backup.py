@@ -37,7 +37,7 @@ from deploy.config import Config
 from deploy.directory import RESTORING_NAME
 from deploy.verification import verify_directory
 from journal.errors import BorealError, CorruptData
-from journal.log.eventlog import EventLog
+from journal.log.event_log import EventLog
 from journal.runtime.host import SystemDisk
 from loadtest.target import foreign_environment
 from tests.bucket import bucket

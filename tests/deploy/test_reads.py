@@ -1,7 +1,7 @@
 """Which read path serves, whether a read has to wait, and what it waits for.
 
 Method: `ReplicaReads` over a replica that is what a test says it is. That the journal's own answers are right is shown in
-tests/journal/test_reads.py; here the choice between them is.
+tests/journal/reads/test_strong_reads.py; here the choice between them is.
 """
 
 from __future__ import annotations

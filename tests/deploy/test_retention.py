@@ -30,7 +30,7 @@ from deploy.node import Node
 from deploy.retention import Limits, Need, choose
 from deploy.status import NodeStatus, fetch_status
 from deploy.verification import verify_directory
-from journal.log.eventsegments import Beginning
+from journal.log.event_segments import Beginning
 
 ROWS = 40
 

@@ -11,7 +11,7 @@ import pytest
 from deploy.status import NodeStatus, cluster_status, render
 from deploy.tables import show, table
 from journal.configuration import Member
-from journal.reads.clockwatch import ClockOffset
+from journal.reads.clock_skew import ClockOffset
 from journal.runtime.report import MemberReport, ReplicaReport
 
 NOW_US = 1_800_000_000_000_000

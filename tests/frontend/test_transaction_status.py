@@ -1,7 +1,7 @@
 """sys.transaction_status: what a client is told whose connection ended in the middle of a COMMIT.
 
 Goal: the id is known beforehand (txid_current) or from 40003; the answer is the truth, and stays it. Method: a running node; its
-journal's own tests (tests/journal/test_resolution.py) prove the answers among several members.
+journal's own tests (tests/journal/proposals/test_transaction_status.py) prove the answers among several members.
 """
 
 from __future__ import annotations

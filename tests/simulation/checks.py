@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from journal.event import Event, Outcome
-from journal.pieces import Joiner
+from journal.value_chunks import Joiner
 from tests.simulation.cluster import Cluster, SimulatedNode
 from tests.simulation.evidence import judge
 from tests.simulation.history import History

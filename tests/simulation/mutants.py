@@ -21,19 +21,19 @@ from deploy.journal_adapters import JournalAdapter
 from frontend.session.block import TransactionBlock
 from frontend.sql.ddl.sequences import SequenceState
 from journal.adjudication.adjudicator import Adjudicator
-from journal.adjudication.ahead import Ahead
-from journal.adjudication.statemachine import StateMachine
+from journal.adjudication.early_apply import Ahead
+from journal.adjudication.state_machine import StateMachine
 from journal.event import Outcome, Verdict, WriteKind
-from journal.log.raftlog import RaftLog
-from journal.pieces import PIECE, Joiner
+from journal.log.raft_log import RaftLog
 from journal.proposals.large_transaction import LargeTransaction
 from journal.proposals.queue import ProposalQueue
-from journal.proposals.transactionids import IdMark
+from journal.proposals.transaction_ids import IdMark
 from journal.raft.consensus import Consensus
 from journal.raft.membership import Membership
 from journal.raft.transport import PeerTransport
 from journal.runtime.driver import Driver
 from journal.runtime.members import Members
+from journal.value_chunks import PIECE, Joiner
 from storage.mvcc import VersionedStore
 from tests.simulation.run import SQL, Plan, run_seed
 

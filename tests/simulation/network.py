@@ -23,7 +23,7 @@ from random import Random
 from typing import Any
 
 from journal.frames import PeerReader
-from journal.raft.accepting import ConnectionHandler
+from journal.raft.listener import ConnectionHandler
 from tests.simulation.loop import Process, SimulatedLoop, current_process
 
 WINDOW_BYTES = 64 << 10

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Sequence
 import msgspec
 
 from journal.event import Event, Write
-from journal.pieces import Joiner
+from journal.value_chunks import Joiner
 
 
 class Rows:

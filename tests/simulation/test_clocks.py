@@ -1,7 +1,7 @@
 """A clock beyond its bound, in a whole cluster: who reads by the clock, and who closes time.
 
 Method: a simulated cluster whose hosts' clocks say that they are good; one is set, behind at a follower or ahead at the leader, and set right
-later. What the watch decides by itself is shown in tests/journal/test_clockwatch.py; here it meets messages, leases and promises.
+later. What the watch decides by itself is shown in tests/journal/reads/test_clock_skew.py; here it meets messages, leases and promises.
 """
 
 from __future__ import annotations

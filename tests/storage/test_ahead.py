@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from journal.adjudication import ahead
+from journal.adjudication import early_apply
 from journal.event import LockStrength, Outcome, Proposal, Write
 from journal.runtime.replica import Replica, ReplicaSettings
 from journal.runtime.simulated import SimulatedDisk
@@ -26,7 +26,7 @@ SETTINGS = ReplicaSettings(directory="/j", entry_bytes_max=4 << 10, event_segmen
 
 @pytest.fixture(autouse=True)
 def small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(ahead, "ROWS_PER_STEP", 7)
+    monkeypatch.setattr(early_apply, "ROWS_PER_STEP", 7)
     monkeypatch.setattr(layers, "ROWS_PER_STEP", 7)
     monkeypatch.setattr(View, "_is_known", lambda view, prefix: True)  # the table was there before
 

@@ -13,7 +13,7 @@ from deploy.cluster import LocalCluster
 from deploy.verification import verify_directory
 from journal.errors import BorealError
 from journal.event import Event
-from journal.log.eventlog import EventLog
+from journal.log.event_log import EventLog
 from journal.runtime.host import real_environment
 from tests.checker.anomalies import check
 from tests.checker.bank import check_bank

@@ -18,7 +18,7 @@ import pytest
 from frontend.stream.changes import Operation, Part, Row
 from frontend.stream.decoder import Decoder
 from frontend.stream.relations import StreamedRelation
-from journal.log.eventlog import EventLog
+from journal.log.event_log import EventLog
 from journal.runtime.host import SystemDisk
 from storage import keys
 from storage.catalogs import Catalogs

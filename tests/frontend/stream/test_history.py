@@ -22,7 +22,7 @@ from frontend.context import Context
 from frontend.information import JournalColumn, JournalRange
 from frontend.rights import Principal
 from frontend.stream.history import History
-from journal.log.places import some_records
+from journal.log.lookup import some_records
 from storage.catalog import BOOTSTRAP_ROLE_OID, Catalog
 from tests.frontend.stream.test_decoder import Journal
 from tests.server import Server

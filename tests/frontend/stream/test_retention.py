@@ -17,9 +17,9 @@ import pytest
 from frontend.stream.retention import Needed, SlotRetention
 from frontend.stream.slots import Done, Slot, Slots
 from journal.event import Outcome, Verdict
-from journal.log.eventlog import EventLog
+from journal.log.event_log import EventLog
 from journal.runtime.simulated import SimulatedDisk
-from tests.journal.test_eventlog import filled
+from tests.journal.log.test_event_log import filled
 from tests.server import Server
 
 HOUR_US = 3_600_000_000

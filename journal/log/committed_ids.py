@@ -1,0 +1,94 @@
+"""Which transactions have committed, for questions about many of them: the event log's ids, read once.
+
+After a failover every client whose COMMIT got no answer asks for its transaction (`journal.proposals.transaction_status`), and of what committed before
+this node's adjudicator began to listen only the event log tells. Reading some minutes of it takes up to a second. So the first
+question reads, the others wait for that and look the rest up. What was read is forgotten when no question has come for a while.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from array import array
+from bisect import bisect_left
+from collections.abc import Callable, Iterator
+
+Read = Callable[[int, int], Iterator[tuple[int, int]]]
+"""See `journal.log.event_log.EventLog.transaction_ids`."""
+
+IDS_MAX = 4_000_000
+"""32 MB. Beyond, what was read first is read again for the next question."""
+FORGOTTEN_SECONDS = 60.0
+_SLICE_IDS = 1000
+
+
+class CommittedIds:
+    """The ids of all events with after < commit_ts <= through, of a span that moves and grows with what is asked."""
+
+    def __init__(self, read: Read) -> None:
+        self._read = read
+        self._slices: list[
+            array[int]
+        ] = []  # each in order: a quarter of a set's memory, and read as fast as one could ask
+        self._count = 0
+        self._after = 0
+        self._through = 0
+        self._reading = asyncio.Lock()
+        self._forgetting: asyncio.TimerHandle | None = None
+
+    async def contain(self, txid: int, after: int, through: int) -> bool:
+        """Whether an event of the transaction has after < commit_ts <= through, or one of the events known anyway. Raises CorruptData."""
+        async with self._reading:
+            self._forget_later()
+            if self._knows(txid):
+                return True
+            if self._through < after or self._count > IDS_MAX:
+                self._begin(after)
+            before = after
+            while before < self._after:  # of a transaction that is older than those asked for so far
+                before = await self._add_slice(before, self._after)
+            self._after = min(self._after, after)
+            found = self._knows(txid)
+            while self._through < through and not found:
+                if self._count > IDS_MAX:
+                    self._begin(self._through)
+                self._through = await self._add_slice(self._through, through)
+                found = bool(self._slices) and txid in self._slices[-1]
+            return found
+
+    def _begin(self, after: int) -> None:
+        """Forget everything, and begin a span there."""
+        self._slices.clear()
+        self._count = 0
+        self._after = self._through = after
+
+    def _knows(self, txid: int) -> bool:
+        return any(ids[0] <= txid <= ids[-1] and ids[bisect_left(ids, txid)] == txid for ids in self._slices)
+
+    async def _add_slice(self, after: int, through: int) -> int:
+        """Read on, and give way to others; returns up to when everything is known now."""
+        last = after
+        ids: list[int] = []
+        for commit_ts, txid in self._read(after, through):
+            if len(ids) >= _SLICE_IDS and commit_ts != last:
+                break
+            ids.append(txid)
+            last = commit_ts
+        else:
+            last = through
+        self._count += len(ids)
+        if self._slices and len(self._slices[-1]) + len(ids) <= _SLICE_IDS:
+            ids += self._slices.pop()
+        if ids:
+            self._slices.append(array("q", sorted(ids)))
+        await asyncio.sleep(0)
+        return last
+
+    def _forget_later(self) -> None:
+        if self._forgetting is not None:
+            self._forgetting.cancel()
+        self._forgetting = asyncio.get_running_loop().call_later(FORGOTTEN_SECONDS, self._forget)
+
+    def _forget(self) -> None:
+        self._forgetting = None
+        if not self._reading.locked():
+            self._begin(0)

@@ -1,0 +1,72 @@
+"""What a record of the event log holds: events, one behind the other.
+
+Each is preceded by the length of its body (4 bytes) and its value of the hash chain.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from journal.errors import CorruptData
+from journal.event import HASH_BYTES, Event, UnknownFormat, decode_event
+from journal.log.segment import Record
+
+KIND_HEADER = 1
+KIND_EVENTS = 2
+KIND_PART = 3
+KIND_LAST_PART = 4
+KIND_PIECE = 5
+"""A part that ends with a piece of a value (`journal.value_chunks`): older builds refuse it by name, and take no piece for a value."""
+
+OPEN_KINDS = (KIND_PART, KIND_PIECE)
+"""Parts that others of the same event follow."""
+
+_EVENT_KINDS = (KIND_EVENTS, KIND_LAST_PART, *OPEN_KINDS)
+
+EVENT_PREFIX_BYTES = 4 + HASH_BYTES
+
+
+def bodies_of(path: str, record: Record) -> Iterator[tuple[bytes, bytes]]:
+    """(hash, body) of each event in a record."""
+    _check_kind(path, record)
+    payload = record.payload
+    offset, end = 0, len(payload)
+    while offset < end:
+        body = offset + EVENT_PREFIX_BYTES
+        following = body + int.from_bytes(payload[offset : offset + 4], "little")
+        if following > end:
+            raise CorruptData(f"{path} at offset {record.offset}: an event reaches past the end of its record")
+        yield payload[offset + 4 : body], payload[body:following]
+        offset = following
+
+
+def count_events(path: str, record: Record) -> int:
+    """How many `bodies_of` would give."""
+    _check_kind(path, record)
+    payload = record.payload
+    count, offset, end = 0, 0, len(payload)
+    while offset < end:
+        offset += EVENT_PREFIX_BYTES + int.from_bytes(payload[offset : offset + 4], "little")
+        count += 1
+    if offset > end:
+        raise CorruptData(f"{path} at offset {record.offset}: an event reaches past the end of its record")
+    return count
+
+
+def _check_kind(path: str, record: Record) -> None:
+    if record.kind not in _EVENT_KINDS:
+        raise UnknownFormat(f"{path} at offset {record.offset}: record of unknown kind {record.kind}")
+
+
+def events_of(path: str, record: Record, previous: bytes) -> Iterator[Event]:
+    """The events of a record; `previous` is the chain's value before it."""
+    for own, body in bodies_of(path, record):
+        yield decode_event(body, previous, own)
+        previous = own
+
+
+def first_timestamp(path: str, record: Record) -> int:
+    """The commit timestamp of a record's first event."""
+    for own, body in bodies_of(path, record):
+        return decode_event(body, b"", own).commit_ts
+    raise CorruptData(f"{path} at offset {record.offset}: a record without events")

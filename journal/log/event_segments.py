@@ -1,0 +1,264 @@
+"""The files of an event log: segments, each with a header that says where it begins, and an index beside it.
+
+    events-0000000007.log   header: position, time, chain value and LSN before it │ records …
+    events-0000000007.index made when the segment is finished; it can be made again
+
+Segments are removed from the oldest on, one by one, each durably before the next: a log with a gap is a damaged one. A file that is
+removed, or that was not read lately, is closed when nobody reads it any more.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections import OrderedDict
+from collections.abc import Iterator
+from typing import NamedTuple
+
+import msgspec
+
+from journal.environment import Disk, DiskFile
+from journal.errors import CorruptData, NodeFatal
+from journal.event import UnknownFormat
+from journal.log import timelines
+from journal.log.event_records import KIND_HEADER, first_timestamp
+from journal.log.segment import READ_BYTES_DEFAULT, Record, create_segment, encode_record, scan
+from journal.log.sparse_index import SparseIndex, Start
+
+FORMAT_VERSION = 1
+_OPEN_SEGMENTS_MAX = 16
+
+
+class SegmentHeader(msgspec.Struct, array_like=True):
+    """What comes before a segment."""
+
+    version: int
+    sequence: int
+    next_position: int
+    previous_ts: int
+    previous_hash: bytes
+    raft_index: int
+    open_part: int
+    """Number of the part that the segment begins with, 0 if it begins with a new event."""
+    lsn: int = 0
+    """Of the segment's first byte behind this header; 0: written before there were LSNs."""
+
+
+class Segment:
+    """One file: its header, and where its records end.
+
+    Attributes:
+        may_be_first: whether the log can begin here: with a whole event, whose LSN the file itself knows.
+    """
+
+    __slots__ = ("end", "header", "may_be_first", "path", "size")
+
+    def __init__(self, path: str, header: SegmentHeader, end: int, size: int) -> None:
+        self.path = path
+        self.header = header
+        self.end = end
+        self.size = size
+        self.may_be_first = not header.open_part and (bool(header.lsn) or header.next_position == 1)
+
+
+class Beginning(NamedTuple):
+    """A place where the log can begin: position and commit timestamp (µs) of the last event before it, and the LSN there."""
+
+    position: int
+    commit_ts: int
+    lsn: int
+
+
+class EventSegments:
+    """The segments of one log, and those of their files and indexes that were read lately.
+
+    Attributes:
+        all: from the oldest to the newest, which is appended to.
+        active_index: the newest one's.
+    """
+
+    def __init__(self, disk: Disk, directory: str) -> None:
+        self._disk = disk
+        self._directory = directory
+        self._files: OrderedDict[int, DiskFile] = OrderedDict()
+        self._indexes: OrderedDict[int, SparseIndex] = OrderedDict()
+        self.all: list[Segment] = []
+        self.active_index = SparseIndex()
+
+    def path(self, sequence: int) -> str:
+        """Of the segment with this number."""
+        return f"{self._directory}/events-{sequence:010d}.log"
+
+    def add(self, segment: Segment, file: DiskFile) -> None:
+        """A segment has begun."""
+        self.all.append(segment)
+        self._keep_open(segment, file)
+        self.active_index = SparseIndex()
+
+    def remove_newest(self) -> Segment:
+        """It holds nothing that belongs to the log."""
+        segment = self.all.pop()
+        self._files.pop(segment.header.sequence, None)
+        self._disk.remove(segment.path)
+        return segment
+
+    def close(self) -> None:
+        """Close all files."""
+        for file in self._files.values():
+            file.close()
+        self._files.clear()
+
+    # ---- the beginning ----------------------------------------------------------------------------------------------
+
+    def beginnings(self) -> list[Beginning]:
+        """Where the log could begin from now on, the oldest place first: not with the segment that is appended to."""
+        return [
+            Beginning(header.next_position - 1, header.previous_ts, header.lsn)
+            for header in [segment.header for segment in self.all[1:-1] if segment.may_be_first]
+        ]
+
+    def remove_before(self, beginning: Beginning) -> None:
+        """Remove the segments before one of the `beginnings`.
+
+        Raises:
+            NodeFatal: the disk fails.
+        """
+        while self.all[0].header.lsn < beginning.lsn:
+            segment = self.all[0]
+            self.remove_file(segment)
+            del self.all[0]
+            self._files.pop(segment.header.sequence, None)
+            self._indexes.pop(segment.header.sequence, None)
+
+    def remove_file(self, segment: Segment) -> None:
+        """Remove a segment's files, durably. Raises NodeFatal."""
+        try:
+            with contextlib.suppress(FileNotFoundError):
+                self._disk.remove(_index_path(segment))
+            self._disk.remove(segment.path)
+            self._disk.synchronize_directory(self._directory)
+        except OSError as error:
+            raise NodeFatal(f"event log: cannot remove {segment.path}: {error}") from error
+
+    # ---- reading ----------------------------------------------------------------------------------------------------
+
+    def records(self, segment: Segment, begin: Start | None, read_bytes: int = READ_BYTES_DEFAULT) -> Iterator[Record]:
+        """Records from the one at `begin`, or the first, to the segment's present end."""
+        newest = segment is self.all[-1]
+        end = segment.end
+        sequence = segment.header.sequence
+        file, start = self.open(segment), begin.offset if begin is not None else 0
+        for record in scan(file, segment.path, sequence, start=start, last=newest, end=end, read_bytes=read_bytes):
+            if record.kind != KIND_HEADER:
+                yield record
+
+    def open(self, segment: Segment) -> DiskFile:
+        """The segment's file. Raises IndexError where it was removed meanwhile."""
+        sequence = segment.header.sequence
+        file = self._files.get(sequence)
+        if file is None:
+            try:
+                file = self._disk.open(segment.path)
+            except FileNotFoundError as error:
+                raise IndexError(f"position {segment.header.next_position} is not retained any more") from error
+            self._keep_open(segment, file)
+        return file
+
+    def _keep_open(self, segment: Segment, file: DiskFile) -> None:
+        sequence, newest = segment.header.sequence, self.all[-1].header.sequence
+        self._files[sequence] = file
+        while len(self._files) > _OPEN_SEGMENTS_MAX:
+            del self._files[next(each for each in self._files if each not in (sequence, newest))]
+
+    def index(self, segment: Segment) -> SparseIndex:
+        """The segment's index, made anew if need be."""
+        if segment is self.all[-1]:
+            return self.active_index
+        sequence = segment.header.sequence
+        index = self._indexes.get(sequence)
+        if index is None:
+            index = self._indexes[sequence] = self.finished_index(segment)
+            while len(self._indexes) > _OPEN_SEGMENTS_MAX:
+                self._indexes.popitem(last=False)
+        return index
+
+    def finished_index(self, segment: Segment) -> SparseIndex:
+        """The same of a finished segment, read from the disk."""
+        return self._load_index(segment) or self._make_index(segment)
+
+    def _load_index(self, segment: Segment) -> SparseIndex | None:
+        try:
+            file = self._disk.open(_index_path(segment))
+        except FileNotFoundError:
+            return None
+        try:
+            return SparseIndex.decode(file.read(file.size(), 0))
+        finally:
+            file.close()
+
+    def _make_index(self, segment: Segment) -> SparseIndex:
+        index = SparseIndex()
+        lsn = segment.header.lsn
+        for record in self.records(segment, None):
+            index.note(record.term, first_timestamp(segment.path, record), record.offset, lsn)
+            lsn += len(record.payload)
+        self.save_index(segment, index)
+        return index
+
+    def save_index(self, segment: Segment, index: SparseIndex) -> None:
+        """Write it beside the segment. It need not be durable, nor succeed: it can be made again."""
+        try:
+            file = self._disk.open(_index_path(segment), create=True)
+            try:
+                data = index.encode()
+                file.write(data, 0)
+                file.truncate(len(data))
+            finally:
+                file.close()
+        except OSError:
+            return
+
+    def forget_indexes(self, first: int) -> None:
+        """Remove the index files of segments from `first` on, which is going to be appended to. Where it had been finished once, and
+        was cut, its index leads astray from now on; and the one that will take its place need not survive a crash. Those whose
+        segments were removed go, too."""
+        oldest = self.all[0].header.sequence
+        stale = [
+            name for name in self._disk.names(self._directory) if name.startswith("events-") and name.endswith(".index")
+        ]
+        stale = [name for name in stale if not oldest <= int(name[7:-6]) < first]
+        if not stale:
+            return
+        try:
+            for name in stale:
+                self._disk.remove(f"{self._directory}/{name}")
+            self._disk.synchronize_directory(self._directory)
+        except OSError as error:
+            raise NodeFatal(f"event log: cannot remove {stale[0]} from {self._directory}: {error}") from error
+
+
+def begin_log(disk: Disk, directory: str, beginning: SegmentHeader) -> None:
+    """Put an empty log that begins there in the place of what is in the directory; nobody has it open. Durable when it returns, and to be
+    repeated where it did not. Raises OSError."""
+    disk.make_directory(directory)
+    for name in disk.names(directory):
+        if name != timelines.FILE_NAME:
+            disk.remove(f"{directory}/{name}")
+    disk.synchronize_directory(directory)
+    header = msgspec.structs.replace(beginning, version=FORMAT_VERSION, sequence=1)
+    record = encode_record(1, KIND_HEADER, 0, 0, 0, msgspec.msgpack.encode(header))
+    create_segment(disk, f"{directory}/events-{1:010d}.log", len(record), record).close()
+
+
+def _index_path(segment: Segment) -> str:
+    return segment.path.removesuffix(".log") + ".index"
+
+
+def decode_header(path: str, payload: bytes) -> SegmentHeader:
+    """A segment's first record. Raises UnknownFormat, CorruptData."""
+    try:
+        version = msgspec.msgpack.decode(payload)[0]
+        if version != FORMAT_VERSION:
+            raise UnknownFormat(f"{path}: event log format {version}, known is {FORMAT_VERSION}")
+        return msgspec.msgpack.decode(payload, type=SegmentHeader)
+    except (msgspec.MsgspecError, IndexError, TypeError) as error:
+        raise CorruptData(f"{path} at offset 0: the segment header does not decode: {error}") from error

@@ -1,0 +1,265 @@
+"""Feeds, from both ends: this replica serves them, and catches up by another's when its next Raft entry is compacted away.
+
+The feed itself is `journal.feeds.remote_feed`, the order of catching up `journal.feeds.catch_up`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from collections.abc import AsyncIterator, Callable
+
+from journal.adjudication.state_machine import Frontier, StateMachine
+from journal.clock import HybridClock
+from journal.configuration import Configuration, Peer
+from journal.environment import Disk, Environment
+from journal.errors import NodeFatal
+from journal.event import Event, Outcome, Verdict
+from journal.feeds.base_transfer import (
+    RECEIVED_FILES_NAME,
+    BaseEnd,
+    BaseKeeper,
+    BasePiece,
+    BaseReceived,
+    BaseWanted,
+    BaseWriter,
+    write_received,
+)
+from journal.feeds.catch_up import CatchUp, Mark, NotReady, StillVoter, adopt_timelines, remove_mark, write_mark
+from journal.feeds.remote_feed import Cut, FeedClient, FeedHeader, FeedMessage, FeedRefused
+from journal.log.event_log import EventLog
+from journal.log.raft_log import RaftLog
+from journal.raft.consensus import Consensus
+from journal.raft.forwarding import Forwarder
+from journal.raft.membership import Membership
+from journal.raft.messages import Behind
+from journal.raft.transport import PeerTransport
+from journal.runtime.applier import Applier
+from journal.runtime.compaction import Housekeeper
+from journal.runtime.lifecycle import Lifetime
+from journal.runtime.members import Members
+from journal.runtime.reads import Reads
+from journal.runtime.recovery import adjudicator_for
+from journal.settings import ReplicaSettings
+
+
+class Feeds:
+    """Of one replica: a source for others (`journal.feeds.remote_feed.FeedSource`), and a laggard at times
+    (`journal.feeds.catch_up.Laggard`).
+
+    Args:
+        tls: context for dialling peers; None: TCP.
+        wake: has the driver take a turn.
+
+    Attributes:
+        events: the event log.
+        base: who has a base for others; None: nobody (a witness).
+    """
+
+    def __init__(
+        self,
+        lifetime: Lifetime,
+        settings: ReplicaSettings,
+        environment: Environment,
+        clock: HybridClock,
+        log: RaftLog,
+        events: EventLog,
+        machine: StateMachine,
+        transport: PeerTransport,
+        consensus: Consensus,
+        membership: Membership,
+        forwarder: Forwarder,
+        applier: Applier,
+        reads: Reads,
+        members: Members,
+        keeper: Housekeeper,
+        tls: ssl.SSLContext | None,
+        wake: Callable[[], None],
+    ) -> None:
+        self._lifetime = lifetime
+        self._settings = settings
+        self._environment = environment
+        self._clock = clock
+        self._log = log
+        self._machine = machine
+        self._transport = transport
+        self._consensus = consensus
+        self._membership = membership
+        self._forwarder = forwarder
+        self._applier = applier
+        self._reads = reads
+        self._members = members
+        self._keeper = keeper
+        self._tls = tls
+        self._wake = wake
+        self._joins = False
+        self._task: asyncio.Task[None] | None = None
+        self.events = events
+        self.base: BaseKeeper | None = None
+
+    # ---- for others -------------------------------------------------------------------------------------------------
+
+    @property
+    def frontier(self) -> Frontier:
+        """The last event published."""
+        return self._machine.frontier
+
+    @property
+    def closed_us(self) -> int:
+        """The closed timestamp."""
+        return self._reads.closed.closed_us
+
+    @property
+    def configuration(self) -> Configuration:
+        """Who belongs."""
+        return self._membership.configuration
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether proposals are ordered here."""
+        return self._lifetime.running and self._consensus.is_leader
+
+    async def applied(self, position: int) -> None:
+        """Wait until subscribers have been given this position."""
+        await self._applier.reached(position)
+
+    def cut(self) -> Cut:
+        """Where a member that has the event log's records up to it may continue by Raft."""
+        applied = self._applier.index
+        if self._applier.is_suspended or not applied:
+            raise NotReady("this member is catching up itself")
+        staged_from = self._machine.staging.oldest_index()
+        index = applied if staged_from is None else min(applied, staged_from - 1)
+        configuration = self._membership.at(index)
+        # An entry of the leader's term follows whatever was committed in earlier ones.
+        knows = (
+            self._consensus.leader_name is not None and self._log.term_of(applied) == self._consensus.raftCurrentTerm
+        )
+        is_newest = knows and configuration == self._membership.at(applied)
+        return Cut(index, self._log.term_of(index), configuration, is_newest)
+
+    @property
+    def disk(self) -> Disk:
+        """The journal's."""
+        return self._environment.disk
+
+    def tell_behind(self, name: str) -> None:
+        """Leader only: this peer needs entries that are compacted away."""
+        self._transport.post(name, Behind(self._log.first_index))
+
+    # ---- catching up ------------------------------------------------------------------------------------------------
+
+    def catch_up(self, joins: bool) -> None:
+        """Get by a feed what the Raft log of the others has no more. `joins`: this directory was empty."""
+        applier = self._applier
+        if applier.is_suspended or not self._lifetime.running or applier.is_publishing_large:
+            return  # the leader says it again
+        self.events.write_behind()
+        applier.is_suspended = True
+        self._joins = joins
+        self._task = self._lifetime.spawn(self._catch_up())
+
+    def stop(self) -> None:
+        """Do not go on catching up."""
+        if self._task is not None and self._task is not asyncio.current_task():
+            self._task.cancel()
+
+    async def _catch_up(self) -> None:
+        disk, directory = self._environment.disk, self._settings.directory
+        client = FeedClient(self._environment, self._settings.cluster, self._settings.name, self._tls)
+        try:
+            write_mark(disk, directory, Mark.JOINING if self._joins else Mark.BEHIND)
+            await CatchUp(client, self, lambda: self._lifetime.running).run()
+        except asyncio.CancelledError:
+            raise
+        except BaseException as error:
+            self._lifetime.fail(error)
+
+    def sources(self) -> list[Peer]:
+        """Whom to ask for a feed, the best first: a follower before the leader, a connected peer, a witness, since it has no clients."""
+        leader, transport = self._consensus.leader_name, self._transport
+
+        def cost(peer: Peer) -> tuple[bool, bool, bool, str]:
+            return peer.name == leader, not transport.is_connected(peer.name), not peer.witness, peer.name
+
+        return sorted(transport.peers, key=cost)
+
+    @property
+    def base_wanted(self) -> BaseWanted:
+        """A witness has no tables."""
+        return BaseWanted.BEGINNING if self._settings.witness else BaseWanted.FILES
+
+    async def take_base(self, peer: Peer, stream: AsyncIterator[FeedMessage]) -> None:
+        """Write the base to the disk, and stop: the node goes on with it when it starts again."""
+        disk, directory = self._environment.disk, self._settings.base_directory
+        if not directory:
+            raise NodeFatal(
+                f"{peer.name} has removed events that this member needs, and there is no place for its base"
+            )
+        writer = None if self._settings.witness else BaseWriter(disk, f"{directory}/{RECEIVED_FILES_NAME}")
+        try:
+            async for message in stream:
+                if isinstance(message, FeedHeader):
+                    adopt_timelines(self.events, message)
+                elif isinstance(message, BasePiece) and writer is not None:
+                    writer.write(message)
+                    await asyncio.sleep(0)
+                elif isinstance(message, BaseEnd):
+                    position = message.beginning.next_position - 1
+                    if position < self.events.position:
+                        raise FeedRefused(f"{peer.name} has what comes after position {self.events.position}")
+                    if writer is not None:
+                        writer.finish()
+                    write_received(disk, directory, message.beginning)
+                    raise BaseReceived(
+                        f"the journal begins anew, after position {position}, with the base of {peer.name}"
+                    )
+        finally:
+            if writer is not None:
+                writer.close()
+
+    def take_records(self, events: list[Event]) -> None:
+        """Publish what a feed has brought."""
+        self._machine.take_over(events)
+        last = events[-1]
+        self._clock.observe(last.commit_ts)
+        if self._forwarder.undecided:
+            for event in events:
+                if not event.more:
+                    verdict = Verdict(Outcome.COMMITTED, event.position, event.commit_ts)
+                    self._applier.answer(self._forwarder.take(event.txid), verdict)
+
+    async def continue_after(self, cut: Cut) -> None:
+        """Everything up to the cut is in the event log: let the Raft log begin there."""
+        own = cut.configuration.member(self._settings.name)
+        if self._joins and own is not None and own.voter:
+            raise StillVoter(
+                f"{self._settings.name} has a vote, but its directory was empty: what it voted and acknowledged is "
+                f"forgotten. Remove it from the cluster and add it again"
+            )
+        await self._keeper.make_durable(cut.raft_index, cut.configuration)
+        installed = self._lifetime.loop.create_future()
+
+        def install() -> None:
+            self._begin_after(cut)
+            installed.set_result(None)
+
+        self._transport.between_turns(install)
+        await installed
+        remove_mark(self._environment.disk, self._settings.directory)
+        self._applier.is_suspended = False
+        self._consensus.abstains = False
+        self._applier.on_progress()
+        self._wake()
+
+    def _begin_after(self, cut: Cut) -> None:
+        index, log = cut.raft_index, self._log
+        if not log.first_index <= index <= log.last_index or log.term_of(index) != cut.raft_term:
+            log.begin_after(index, cut.raft_term)
+        log.commit_floor = index
+        self._consensus.begin_after(index)
+        self._machine.continue_with(adjudicator_for(self.events, self._settings))
+        self._membership.rebase(cut.configuration)
+        self._members.identities.forget_others()  # who was removed and added in between is not known
+        self._members.retime()
+        self._applier.continue_after(index, cut.raft_term)

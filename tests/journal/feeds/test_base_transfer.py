@@ -1,0 +1,221 @@
+"""A member that needs what all others have removed gets the base, whatever happens in between.
+
+Goal: its event log begins where its source's did, with the same chain and LSNs behind, and the files of the base are the source's; a crash, a full or
+failing disk, the end of the source, and bytes that are not what was sent cost time only. Method: replicas over loopback with simulated disks. This test is
+the composition root: it lends files, and lets the log begin anew before a start.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from random import Random
+from typing import Any
+
+import pytest
+
+from journal.errors import BorealError, CorruptData, NodeFatal
+from journal.feeds.base_transfer import (
+    RECEIVED_FILES_NAME,
+    RECEIVED_NAME,
+    BasePiece,
+    BaseReceived,
+    BaseWriter,
+    read_base,
+    read_received,
+)
+from journal.log.event_log import EventLog
+from journal.log.event_segments import begin_log
+from journal.log.lookup import lsn_of
+from journal.runtime.replica import Replica
+from journal.runtime.simulated import Loss, SimulatedDisk
+from tests.journal.cluster import Cluster, put, run
+from tests.journal.feeds.test_catch_up import BIG, Change, change, compact, member_of
+from tests.journal.log.test_event_log import DIRECTORY, append, filled
+from tests.soak import soak
+
+FILES = {"000001.sst": Random(1).randbytes(900_000), "CURRENT": b"MANIFEST", "LOCK": b""}
+OPTIONS: dict[str, Any] = {"window_us": 1000, "event_segment_bytes": 256 << 10, "base_directory": "/d"}
+
+
+class Keeper:
+    """Lends the files above."""
+
+    def __init__(self, disk: SimulatedDisk) -> None:
+        for name, content in FILES.items():
+            disk.open(f"/base/{name}", create=True).write(content, 0)
+
+    @asynccontextmanager
+    async def lend(self) -> AsyncIterator[str]:
+        yield "/base"
+
+
+def contents(disk: SimulatedDisk, directory: str) -> dict[str, bytes]:
+    return {name: disk.open(f"{directory}/{name}").read(1 << 30, 0) for name in disk.names(directory)}
+
+
+async def forgetful(cluster: Cluster) -> int:
+    """Three members that have removed what they could; the first position that is left everywhere."""
+    for number in range(3):
+        await cluster.start(number)
+    leader = await cluster.leader()
+    for txid in range(1, 61):
+        assert (await leader.submit(put(txid, leader.frontier.commit_ts, b"%d" % txid, value=BIG))).committed
+    await compact(cluster)
+    for number, replica in cluster.replicas.items():
+        removable = [
+            place for place in replica.events.beginnings() if place.commit_ts <= replica.keeper.removable_through
+        ]
+        await replica.keeper.remove_events(removable[-1 - number % 2])
+        if number not in cluster.witnesses:
+            replica.feeds.base = Keeper(cluster.disks[number])
+    return max(replica.events.first_position for replica in cluster.replicas.values())
+
+
+def begin_with_received(disk: SimulatedDisk) -> bool:
+    """What `deploy.following` does."""
+    beginning = read_received(disk, "/d")
+    if beginning is None:
+        return False
+    begin_log(disk, "/j/events", beginning)
+    disk.remove(f"/d/{RECEIVED_NAME}")
+    disk.synchronize_directory("/d")
+    return True
+
+
+async def is_like_the_others(cluster: Cluster, replica: Replica) -> None:
+    last = await cluster.commit(5000)
+    leader = await cluster.leader()
+    assert (await change(leader, Change.ADD, member_of(cluster, 3))).committed
+    last = await cluster.commit(5001)
+    await asyncio.wait_for(replica.applier.reached(last.position), 30)
+    assert list(replica.events.verify())[-1] == last.position
+    assert (await change(leader, Change.PROMOTE, member_of(cluster, 3))).committed
+    first = max(replica.events.first_position, leader.events.first_position)
+    for events in zip(replica.events.read(first), leader.events.read(first), strict=False):
+        assert events[0].hash == events[1].hash
+    assert lsn_of(replica.events, last.position) == lsn_of(leader.events, last.position)
+
+
+@pytest.mark.parametrize("is_witness", [False, True])
+def test_a_member_that_joins(is_witness: bool) -> None:
+    async def work() -> None:
+        cluster = Cluster(3, 4, **OPTIONS)
+        cluster.witnesses |= {2, 3} if is_witness else {2}
+        assert await forgetful(cluster) > 10
+        joining = await cluster.start(3, joining=True)
+        with pytest.raises(BaseReceived, match="with the base of"):
+            raise await asyncio.wait_for(joining.lifetime.failed, 30)
+        await cluster.crash(3, Loss.EVERYTHING)
+        assert contents(cluster.disks[3], f"/d/{RECEIVED_FILES_NAME}") == ({} if is_witness else FILES)
+        assert begin_with_received(cluster.disks[3])
+        joining = await cluster.start(3, joining=True)
+        await is_like_the_others(cluster, joining)
+        await cluster.stop()
+
+    run(work())
+
+
+@soak
+@pytest.mark.long
+def test_everything_may_fail() -> None:
+    async def work() -> None:
+        cluster = Cluster(3, 4, **OPTIONS)
+        await forgetful(cluster)
+        chance, disk = Random(11), cluster.disks[3]
+        operations = ("write", "synchronize", "create", "rename", "synchronize_directory", "remove")
+        for number in range(12):
+            code = chance.choice((errno.EIO, errno.ENOSPC))
+            disk.fail(operations[number % 6], code, after=chance.randrange(1 + number * 2))
+            try:
+                begin_with_received(disk)
+                replica = await cluster.start(3, joining=True)
+                await asyncio.wait([replica.lifetime.failed], timeout=chance.random())
+                await cluster.crash(3, chance.choice(list(Loss)))
+            except (OSError, BorealError) as error:
+                assert not isinstance(error, CorruptData), error
+                disk.crash(chance, Loss.SOME)
+            disk._failures.clear()
+        while True:
+            begin_with_received(disk)
+            joining = await cluster.start(3, joining=True)
+            await asyncio.wait([joining.lifetime.failed], timeout=3)
+            if not joining.lifetime.failed.done():
+                break
+            error = joining.lifetime.failed.result()
+            assert isinstance(error, BaseReceived), error
+            assert contents(disk, f"/d/{RECEIVED_FILES_NAME}") == FILES
+            await cluster.crash(3, Loss.EVERYTHING)
+        await is_like_the_others(cluster, joining)
+        await cluster.stop()
+
+    run(work())
+
+
+def test_the_log_begins_anew_whenever_the_machine_stops() -> None:
+    source = SimulatedDisk()
+    log = filled(source)
+    log.remove_before(log.beginnings()[2])
+    for loss in Loss:
+        for operations in range(60):
+            disk, chance = SimulatedDisk(), Random(operations)
+            filled(disk).synchronize()
+            found: list[SimulatedDisk] = []
+            disk.stop_after(operations, lambda: found.append(disk.after_crash(chance, loss)))  # noqa: B023 - called in this round
+            begin_log(disk, DIRECTORY, log.beginning)
+            survivor = found[0] if found else disk.after_crash(chance, loss)
+            if found:
+                begin_log(survivor, DIRECTORY, log.beginning)
+            again = EventLog(survivor, DIRECTORY, segment_bytes=4096)
+            assert (again.position, again.hash) == (log.first_position - 1, log.beginning.previous_hash)
+            assert (again.first_lsn, again.retained_after) == (log.first_lsn, log.retained_after)
+            append(again, 900, again.position + 1)
+            list(again.verify())
+            if not found:
+                break
+        assert operations > 5
+
+
+def test_what_is_not_what_was_sent() -> None:
+    source, target = SimulatedDisk(), SimulatedDisk()
+    Keeper(source)
+    pieces = list(read_base(source, "/base"))
+    assert len(pieces) > 8
+    first = pieces[0]
+    wrong = [
+        [BasePiece("../lock", b"x", b"y")],
+        [BasePiece("", b"x")],
+        [first, BasePiece("CURRENT", b"")],
+        [BasePiece(first.name, bytes(len(first.data))), *pieces[1:]],
+        [first, *pieces[2:]],
+        pieces[:3],
+    ]
+    for each in wrong:
+        writer = BaseWriter(target, "/d/base.received")
+        with pytest.raises(CorruptData):
+            for piece in each:
+                writer.write(piece)
+            writer.finish()
+        writer.close()
+    writer = BaseWriter(target, "/d/base.received")
+    for piece in pieces:
+        writer.write(piece)
+    writer.finish()
+    target.crash(Random(1), Loss.EVERYTHING)
+    assert contents(target, "/d/base.received") == FILES
+
+
+def test_without_a_place_for_it_the_node_stops() -> None:
+    async def work() -> None:
+        cluster = Cluster(3, 4, **{**OPTIONS, "base_directory": ""})
+        await forgetful(cluster)
+        joining = await cluster.start(3, joining=True)
+        error = await asyncio.wait_for(joining.lifetime.failed, 30)
+        assert isinstance(error, NodeFatal)
+        assert "there is no place for its base" in str(error)
+        await cluster.crash(3, Loss.EVERYTHING)
+        await cluster.stop()
+
+    run(work())

@@ -1,0 +1,166 @@
+"""Values in pieces.
+
+Goal: whoever joins the parts of an event has exactly the writes that were proposed, whatever their sizes and wherever the reader stopped
+before; no fragment is larger than it should be; and a build that does not know pieces refuses them by name.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from journal.errors import CorruptData
+from journal.event import (
+    Event,
+    Fragment,
+    Outcome,
+    Proposal,
+    UnknownFormat,
+    Verdict,
+    Write,
+    WriteKind,
+    decode_entry,
+    decode_writes,
+    encode_fragment,
+)
+from journal.proposals.large_transaction import LargeTransaction
+from journal.runtime.replica import Replica, ReplicaSettings
+from journal.runtime.simulated import SimulatedDisk
+from journal.value_chunks import PIECE, Joiner, cut
+from tests.journal.cluster import run, simulated
+
+ENTRY_BYTES_MAX = 64
+INSERT = int(WriteKind.INSERT)
+KEY = b"\0\0\0\1\0\1"
+
+
+class Sent:
+    """Takes fragments and keeps them."""
+
+    entry_bytes_max = ENTRY_BYTES_MAX
+
+    def __init__(self) -> None:
+        self.fragments: list[Fragment] = []
+
+    def now_us(self) -> int:
+        return 1
+
+    def route(self) -> object:
+        return None
+
+    async def enqueue_fragment(self, fragment: Fragment, refused: Callable[[Verdict], None]) -> Verdict | None:
+        self.fragments.append(fragment)
+        return None
+
+    def has_staged(self, txid: int, fragments_count: int) -> bool:
+        return True
+
+    def abandon(self, txid: int) -> None:
+        raise AssertionError("nothing is given up here")
+
+    async def submit(self, proposal: Proposal) -> Verdict:
+        return Verdict(Outcome.COMMITTED)
+
+
+def fragments_of(writes: list[Write]) -> list[Fragment]:
+    sent = Sent()
+    large = LargeTransaction(sent, 1, 0, 1 << 30, 1 << 30)
+    assert asyncio.run(large.add(writes))
+    return sent.fragments
+
+
+def parts_of(writes: list[Write]) -> list[Event]:
+    """As the event log has them, the end included."""
+    parts = [decode_writes(each.packed) for each in fragments_of(writes)] + [[]]
+    last = len(parts) - 1
+    return [Event(1, 10, 1, (0, "", ""), [], [], part, part < last, [], False, some) for part, some in enumerate(parts)]
+
+
+writes_of_all_sizes = st.lists(
+    st.tuples(
+        st.binary(min_size=6, max_size=8),
+        st.one_of(st.binary(max_size=5), st.integers(0, 400).map(lambda size: bytes(range(256)) * 2 + b"x" * size)),
+        st.sampled_from([0, 1, 2, 4, 8]),
+    ),
+    max_size=12,
+)
+
+
+@given(writes_of_all_sizes, st.integers(0, 60))
+def test_what_is_joined_is_what_was_proposed(writes: list[Write], stopped_after: int) -> None:
+    fragments = fragments_of(writes)
+    assert all(len(each.packed) <= ENTRY_BYTES_MAX + 24 for each in fragments)
+    assert sum(each.keys_count for each in fragments) == sum(kind in (0, 1, 2) for _, _, kind in writes)
+    parts = parts_of(writes)
+    raw = [list(part.writes) for part in parts]
+    joiner = Joiner()
+    for part in parts[:stopped_after]:  # and begin the event again
+        joiner.whole(part)
+    assert [write for part in parts for write in joiner.whole(part).writes] == writes
+    assert [part.writes for part in parts] == raw  # others read the same events
+
+
+def test_pieces_are_of_one_size() -> None:
+    pieces = list(cut((KEY, bytes(range(100)), INSERT), 30))
+    assert [(len(value), kind) for _, value, kind in pieces] == [(25, PIECE)] * 3 + [(25, INSERT)]
+    assert b"".join(value for _, value, _ in pieces) == bytes(range(100))
+
+
+@pytest.mark.parametrize("following", [[], [(b"another", b"value", INSERT)]])
+def test_a_value_without_its_end_is_damage(following: list[Write]) -> None:
+    joiner = Joiner()
+    assert joiner.join([(b"before", b"1", INSERT), (KEY, b"begun", PIECE)]) == [(b"before", b"1", INSERT)]
+    with pytest.raises(CorruptData, match=KEY.hex()):
+        joiner.join(following)
+
+
+def test_builds_that_do_not_know_pieces_refuse_their_fragments_by_name(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Such a build takes version 1 only. If it went on, it would call the transaction malformed, and have another history."""
+    small, piece, *_ = fragments_of([(b"before", b"1", INSERT), (KEY, b"x" * 100, INSERT)])
+    assert (encode_fragment(small)[1], encode_fragment(piece)[1]) == (1, 2)
+    assert decode_entry(encode_fragment(piece)) == piece
+    monkeypatch.setattr("journal.event._PIECE_VERSION", 1)
+    assert decode_entry(encode_fragment(small)) == small
+    with pytest.raises(UnknownFormat, match="format version 2, known is 1"):
+        decode_entry(encode_fragment(piece))
+
+
+def test_event_logs_with_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
+    """They prove themselves, also after a restart; and are refused by name, too."""
+    disk = SimulatedDisk()
+    settings = ReplicaSettings(directory="/j", entry_bytes_max=4096, event_segment_bytes=8192)
+    value = bytes(range(250)) * 80
+
+    async def work() -> None:
+        replica = Replica(simulated(disk), settings)
+        await replica.start()
+        assert (await replica.submit(Proposal(1, 0, [(KEY, value, INSERT)]))).committed
+        await replica.stop()
+        replica = Replica(simulated(disk), settings)
+        await replica.start()
+        assert list(replica.events.verify())[-1] == 1
+        parts = list(replica.events.read(1))
+        assert [len(part.writes) for part in parts] == [1] * 10 + [0]
+        assert [write for part in map(Joiner().whole, parts) for write in part.writes] == [(KEY, value, INSERT)]
+        monkeypatch.setattr("journal.log.event_records._EVENT_KINDS", (2, 3, 4))
+        with pytest.raises(UnknownFormat, match="record of unknown kind 5"):
+            list(replica.events.read(1))
+        monkeypatch.undo()
+        await replica.stop()
+
+    run(work())
+
+
+def test_only_fragments_have_pieces() -> None:
+    async def work() -> None:
+        replica = Replica(simulated(SimulatedDisk()), ReplicaSettings(directory="/j"))
+        await replica.start()
+        assert (await replica.submit(Proposal(1, 0, [(KEY, b"x", PIECE)]))).outcome is Outcome.MALFORMED
+        assert (await replica.submit(Proposal(2, 0, [(KEY, b"x", INSERT)]))).committed
+        await replica.stop()
+
+    run(work())
