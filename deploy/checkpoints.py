@@ -14,7 +14,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 from journal.errors import BorealError
-from storage.base import link_files
+from storage.base_snapshot import link_files
 from storage.view import View
 
 FOLDER = "checkpoints"

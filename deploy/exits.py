@@ -24,7 +24,7 @@ _SHORTAGES = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS, errno.EAG
 
 def exit_status(error: BaseException) -> int:
     """For a node that `error` has stopped."""
-    from storage.versions import DamagedView  # with all that reads a view, which other commands do without
+    from storage.encoding.versions import DamagedView  # with all that reads a view, which other commands do without
 
     causes = [error]
     while (cause := causes[-1].__cause__) is not None:

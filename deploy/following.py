@@ -22,8 +22,8 @@ from journal.event import Event
 from journal.feeds.base_transfer import RECEIVED_FILES_NAME, RECEIVED_NAME, read_received
 from journal.log.event_segments import begin_log
 from journal.runtime.replica import Replica
-from storage.base import restore, synchronize_directory
-from storage.versions import DamagedView
+from storage.base_snapshot import restore, synchronize_directory
+from storage.encoding.versions import DamagedView
 from storage.view import View
 
 logger = logging.getLogger(__name__)

@@ -86,8 +86,8 @@ from journal.errors import BorealError, NodeFatal
 from journal.event import Verdict
 from journal.runtime.host import real_environment
 from journal.runtime.replica import Replica, ReplicaSettings
+from storage.local.write_spill import Overflow
 from storage.optimizations import ENABLED
-from storage.spilled import Overflow
 from storage.view import View
 
 if TYPE_CHECKING:

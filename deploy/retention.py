@@ -23,7 +23,7 @@ from journal.feeds.catch_up import NotReady
 from journal.log.event_log import EventLog
 from journal.log.event_segments import Beginning
 from journal.runtime.compaction import Housekeeper
-from storage.base import advance, open_base, renew
+from storage.base_snapshot import advance, open_base, renew
 from storage.view import View
 
 logger = logging.getLogger(__name__)

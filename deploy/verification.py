@@ -4,7 +4,7 @@
 2. The Raft log's records.
 3. The events are replayed into a fresh view in a temporary directory, up to the frontier of the node's own view, and the two
    are compared, version by version. Where old events were removed, the fresh view begins with a copy of the base, which has taken them in
-   (`storage.base`). After a kill the view may be some events ahead of the event log, which is written behind the
+   (`storage.base_snapshot`). After a kill the view may be some events ahead of the event log, which is written behind the
    verdicts: the Raft log has them, and the next start writes them. They are left out.
 4. Indexes, constraints and row counts are checked against the rows (`frontend.sql.ddl.integrity`).
 """
@@ -24,7 +24,7 @@ from journal.event import Event
 from journal.log.event_log import EventLog
 from journal.log.raft_log import RaftLog
 from journal.runtime.host import real_environment
-from storage.base import restore
+from storage.base_snapshot import restore
 from storage.view import Difference, View, apply_all, compare
 
 

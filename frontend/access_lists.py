@@ -15,7 +15,7 @@ from typing import Literal, NamedTuple, TypeVar
 import msgspec
 
 from frontend.errors import SqlError
-from storage.catalog import AclEntry, CatalogObject, Database, Schema, Sequence, UserType
+from storage.catalog.objects import AclEntry, CatalogObject, Database, Schema, Sequence, UserType
 
 PUBLIC = 0
 """The grantee that is everybody."""

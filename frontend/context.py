@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Protocol, cast
 
 from frontend.errors import SqlError
 from frontend.rights import Principal
-from storage.catalog import BOOTSTRAP_ROLE_OID
+from storage.catalog.objects import BOOTSTRAP_ROLE_OID
 
 if TYPE_CHECKING:
     import random
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from contextlib import AbstractContextManager
 
     from frontend.information import SystemInformation
-    from storage.catalog import Catalog
+    from storage.catalog.objects import Catalog
 
 
 class Context(Protocol):

@@ -11,8 +11,8 @@ from collections.abc import Generator, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar
 
 if TYPE_CHECKING:
-    from storage.catalog import Sequence as SequenceRecord
-    from storage.catalog import Table
+    from storage.catalog.objects import Sequence as SequenceRecord
+    from storage.catalog.objects import Table
 
 Result = TypeVar("Result")
 

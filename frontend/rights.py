@@ -34,7 +34,7 @@ from frontend.access_lists import (
 )
 from frontend.builtin import facts
 from frontend.errors import SqlError
-from storage.catalog import (
+from storage.catalog.objects import (
     BOOTSTRAP_ROLE_OID,
     INFORMATION_SCHEMA_OID,
     PG_CATALOG_OID,
@@ -78,7 +78,7 @@ class BuiltinRelation(Protocol):
 @cache
 def first_acls() -> dict[tuple[BuiltinKind, int], Acl]:
     """The access lists that PostgreSQL's initdb gives to built-in objects; those without have the default of their kind."""
-    from storage.bootstrap import bootstrap_catalog
+    from storage.catalog.bootstrap import bootstrap_catalog
 
     catalog = bootstrap_catalog()
     found: dict[tuple[BuiltinKind, int], Acl] = {}

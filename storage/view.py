@@ -9,12 +9,12 @@ of its last flushed memtable, exactly, and asks the feed for what follows. Nothi
 of a damaged or foreign directory raises CorruptData, and the caller deletes it and replays.
 
 **Behind.** RocksDB gets several events together, since a batch of one row costs it almost as much as one of ten: soon after
-`_WAITING_WRITES` wait, or when somebody wants to see more than the recent versions, which are in memory (`storage.recent`).
+`_WAITING_WRITES` wait, or when somebody wants to see more than the recent versions, which are in memory (`storage.cache.recent_writes`).
 `View.written_database` writes them first.
 
 A large event comes in parts. Its rows are written part by part under its commit timestamp, which is above the frontier and
 therefore invisible, and the frontier moves with the last part. Where its rows were here before it committed, there is nothing to write
-but its end (`publish`; see storage.layers).
+but its end (`publish`; see storage.mvcc.staged_writes).
 
 **Garbage.** An event that supersedes versions leaves one queue record: (reserved storage 0, index 1, commit timestamp,
 part and number) → some of the keys. `collect` walks the queue in order; for a key superseded at ts, all versions before ts can go once ts is
@@ -44,8 +44,10 @@ from rocksdict import BlockBasedOptions, Cache, DBCompressionType, Options, Rdic
 from journal.errors import CorruptData
 from journal.event import Event, Write
 from journal.value_chunks import Joiner
-from storage import keys, past
-from storage.catalog import (
+from storage.cache.column_pages import ReadAhead
+from storage.catalog.databases import Catalogs, CurrentCatalog, first_catalogs
+from storage.catalog.history import PastCatalogs
+from storage.catalog.objects import (
     CATALOG_STORAGE_ID,
     FIRST_USER_STORAGE_ID,
     Catalog,
@@ -54,13 +56,12 @@ from storage.catalog import (
     Table,
     decode_object,
 )
-from storage.catalogs import Catalogs, CurrentCatalog, first_catalogs
-from storage.columns import ReadAhead
-from storage.history import PastCatalogs
-from storage.layers import QUEUE_PREFIX, SUPERSEDING, Layers
-from storage.mvcc import VersionedStore
-from storage.rowcounts import COUNTS_PREFIX, RowCount, RowCounts, RowWrites, record_key
-from storage.versions import FOUNDED, PAST_PREFIX, SENTINEL, damage, failure, inverted, timestamp_of
+from storage.encoding import keys
+from storage.encoding.versions import FOUNDED, PAST_PREFIX, SENTINEL, damage, failure, inverted, timestamp_of
+from storage.mvcc import version_archive
+from storage.mvcc.row_counts import COUNTS_PREFIX, RowCount, RowCounts, RowWrites, record_key
+from storage.mvcc.staged_writes import QUEUE_PREFIX, SUPERSEDING, Layers
+from storage.mvcc.store import VersionedStore
 
 FORMAT = "boreal view 2"
 _FORMATS_READ = (FORMAT, "boreal view 1")  # the first one had no past
@@ -136,7 +137,7 @@ class View:
 
     Args:
         path: the directory of the RocksDB database; made if missing.
-        cache_bytes: a half for RocksDB's blocks, an eighth for rows and short ranges, the rest for columns (storage.readcache).
+        cache_bytes: a half for RocksDB's blocks, an eighth for rows and short ranges, the rest for columns (storage.cache.read_cache).
         write_buffer_bytes: size of a memtable.
         later: calls a function a little later, when nobody waits for what was applied; None: there is nobody who could wait.
 
@@ -190,7 +191,7 @@ class View:
             is_uncounted = not counts and self.frontier.position > 0  # made before rows were counted
             self._row_counts = RowCounts(counts)
             self.horizon = self._load_horizon()
-            self._settled: bytes = self._database.get(past.RECORD_KEY) or b""
+            self._settled: bytes = self._database.get(version_archive.RECORD_KEY) or b""
             self.layers = Layers(self._database, path, self._is_known)
             self.layers.finish()
             self.catalogs = self.load_catalogs(self.frontier.commit_ts)
@@ -203,7 +204,7 @@ class View:
         self.store.founded = self.layers.store.founded
         self.layers.store = self.store
         self._ahead = ReadAhead(self.store)
-        self.store.settled_us = past.superseded_at(self._settled)
+        self.store.settled_us = version_archive.superseded_at(self._settled)
         self._past_catalogs = PastCatalogs()
         self._current_catalogs: dict[int, CurrentCatalog] = {}
         if is_uncounted:
@@ -261,7 +262,7 @@ class View:
             raise failure(self.path, error) from error
 
     def _put_sentinel(self) -> None:
-        """Make sure of the last key (see storage.versions). A crash may have lost it with the memtable that held it."""
+        """Make sure of the last key (see storage.encoding.versions). A crash may have lost it with the memtable that held it."""
         if self.written_database().get(SENTINEL) is None:
             batch = WriteBatch(raw_mode=True)
             batch.put(SENTINEL, b"end")
@@ -356,7 +357,7 @@ class View:
                 observe(events)
 
     def stage(self, txid: int, writes: list[Write]) -> None:
-        """Take rows of a large transaction that may commit (storage.layers). No snapshot sees them before `publish`."""
+        """Take rows of a large transaction that may commit (storage.mvcc.staged_writes). No snapshot sees them before `publish`."""
         self.layers.stage(txid, writes)
 
     def unstage(self, txid: int) -> None:
@@ -505,7 +506,7 @@ class View:
         """Put superseded versions aside that no snapshot at or after `limit` (commit timestamp, µs) can see, some milliseconds' worth.
         Whether there may be more."""
         database = self.written_database()
-        record, batch = past.settle(database, self._settled, self.layers.bound(limit), keys_max)
+        record, batch = version_archive.settle(database, self._settled, self.layers.bound(limit), keys_max)
         if record == self._settled:
             return False
         self._settled_since_flush += batch.len()
@@ -514,7 +515,7 @@ class View:
         except Exception as error:
             raise failure(self.path, error) from error
         self._settled = record
-        self.store.settled_us = past.superseded_at(record)
+        self.store.settled_us = version_archive.superseded_at(record)
         self.store.release()
         if self._settled_since_flush >= FLUSH_SETTLED:
             self._flush(wait=False)
@@ -534,12 +535,12 @@ class View:
         for stored, value in self.written_database().items(from_key=QUEUE_PREFIX):
             if stored >= high or done >= keys_max:
                 break
-            removed_through = past.superseded_at(stored)
+            removed_through = version_archive.superseded_at(stored)
             is_settled = stored <= self._settled
             for key in _decode_keys(value):
                 done += 1
                 self._collect_key(
-                    PAST_PREFIX + key if is_settled and past.is_movable(key) else key, removed_through, batch
+                    PAST_PREFIX + key if is_settled and version_archive.is_movable(key) else key, removed_through, batch
                 )
             batch.delete(stored)
         else:
@@ -592,13 +593,13 @@ class View:
         verification."""
         suffix = inverted(self.frontier.commit_ts if snapshot is None else snapshot)
         database = self.written_database()
-        for stored, value in heapq.merge(self._present(database), past.versions(database)):
+        for stored, value in heapq.merge(self._present(database), version_archive.versions(database)):
             committed = self.as_committed(stored)
             if committed[-8:] >= suffix:
                 yield committed, value
 
     def as_committed(self, stored: bytes) -> bytes:
-        """A stored key with its true timestamp, where the row was written before it had one (storage.layers)."""
+        """A stored key with its true timestamp, where the row was written before it had one (storage.mvcc.staged_writes)."""
         if not stored.endswith(FOUNDED):
             return stored
         commit_ts = self.store.founded.get(stored[: keys.PREFIX_LENGTH])

@@ -12,9 +12,9 @@ from typing import Any
 from frontend import functions
 from frontend.context import plain_context
 from frontend.sql.ddl.rewrite import entries_maker
-from storage import keys
-from storage.catalog import Catalog, Index, Table
-from storage.rows import table_decoder
+from storage.catalog.objects import Catalog, Index, Table
+from storage.encoding import keys
+from storage.encoding.rows import table_decoder
 from storage.view import View
 
 

@@ -43,12 +43,12 @@ CONSTANTS: dict[str, dict[str, float]] = {
     "frontend.sql.planner.joins": {"FEW_RELATIONS": 2, "SEARCHED_COST_MIN": 0.0},
     "frontend.sql.planner.statistics": {"FEW_ROWS": 4.0, "ANALYZED_ROWS_MIN": 10},
     "frontend.system.registry": {"PARTIAL_LOOKUPS_MAX": 2},
-    "storage.fronts": {"DELETED_MIN": 1, "STARTS_MAX": 2},
-    "storage.mvcc": {"NEAR_ROWS": 3, "ITERATOR_EVENTS_MAX": 5},
-    "storage.pages": {"PAGE_ROWS": 6},
-    "storage.readcache": {"EVENT_WRITES_MAX": 20},
-    "storage.recent": {"KEYS_MAX": 30},
-    "storage.scans": {"TOMBSTONE_LIMIT": 8, "SKIP_LIMIT": 2, "LAYER_STEPS": 8},
+    "storage.cache.tombstone_skip": {"DELETED_MIN": 1, "STARTS_MAX": 2},
+    "storage.mvcc.store": {"NEAR_ROWS": 3, "ITERATOR_EVENTS_MAX": 5},
+    "storage.cache.pages": {"PAGE_ROWS": 6},
+    "storage.cache.read_cache": {"EVENT_WRITES_MAX": 20},
+    "storage.cache.recent_writes": {"KEYS_MAX": 30},
+    "storage.mvcc.scans": {"TOMBSTONE_LIMIT": 8, "SKIP_LIMIT": 2, "LAYER_STEPS": 8},
 }
 """By module. A constant that no longer exists stops the node from starting."""
 

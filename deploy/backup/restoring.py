@@ -38,7 +38,7 @@ from journal.log.event_segments import SegmentHeader, begin_log
 from journal.log.segment import Record
 from journal.runtime.host import SystemDisk
 from journal.runtime.restore_bootstrap import FIRST_INDEX, begin_cluster
-from storage.base import copy_durably, synchronize_directory
+from storage.base_snapshot import copy_durably, synchronize_directory
 from storage.view import View
 
 EVENTS_TOGETHER = 500
@@ -124,7 +124,7 @@ def _give_to_owner(directory: Path) -> None:
 
 
 def _begin_view(target: SealedTarget, directory: Path, planned: Plan, progress: Progress) -> View:
-    """The tables as the base has them. A journal that does not begin with the first event keeps a copy of that (`storage.base`)."""
+    """The tables as the base has them. A journal that does not begin with the first event keeps a copy of that (`storage.base_snapshot`)."""
     path = directory / VIEW_NAME
     if planned.base is not None:
         path.mkdir()

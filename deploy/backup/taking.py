@@ -40,7 +40,7 @@ from deploy.backup.sealing import SUFFIX, SealedTarget
 from deploy.backup.target import BackupError, Item, OtherHistory, OtherRecipients, Removed
 from deploy.control import ControlError, ask_position, borrow_checkpoint, read_control_file
 from journal.log.timelines import Timelines
-from storage.base import CACHE_BYTES
+from storage.base_snapshot import CACHE_BYTES
 from storage.view import View
 
 logger = logging.getLogger(__name__)

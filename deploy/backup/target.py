@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from journal.errors import BorealError
-from storage.base import synchronize_directory
+from storage.base_snapshot import synchronize_directory
 
 if TYPE_CHECKING:
     from obstore.store import ObjectStore

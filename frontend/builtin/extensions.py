@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from storage.type_forms import CITEXT_OID, HSTORE_OID
+from storage.catalog.type_oids import CITEXT_OID, HSTORE_OID
 
 
 class ExtensionFunction(NamedTuple):

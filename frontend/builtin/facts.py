@@ -12,7 +12,7 @@ from functools import cache
 from importlib import resources
 from typing import Any, NamedTuple
 
-from storage.catalog import INFORMATION_SCHEMA_OID
+from storage.catalog.objects import INFORMATION_SCHEMA_OID
 
 # The OID that initdb gave information_schema when the facts were dumped.
 _DUMPED_INFORMATION_SCHEMA = 12404

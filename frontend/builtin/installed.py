@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from frontend.builtin.catalogue import Proc, extension_procs, procs_by_name
 
 if TYPE_CHECKING:
-    from storage.catalog import Catalog, Extension
+    from storage.catalog.objects import Catalog, Extension
 
 
 def extension_function(catalog: Catalog, search_path: Collection[str], names: Sequence[str]) -> str | None:

@@ -19,7 +19,7 @@ from frontend.rights import Principal
 from frontend.system.registry import SYSTEM_SCHEMAS, find_by_oid
 from frontend.types import oids
 from frontend.types.registry import is_known_type, type_by_oid
-from storage.catalog import BOOTSTRAP_ROLE_OID, Database, Schema, Sequence, Table, View
+from storage.catalog.objects import BOOTSTRAP_ROLE_OID, Database, Schema, Sequence, Table, View
 
 Rights = frozenset[str]
 

@@ -19,7 +19,7 @@ from frontend.heavy import heavy
 from frontend.types import encodings
 from frontend.types.characters import decode_utf8, parse_bytea
 from frontend.types.encodings import Encoding, find_encoding
-from storage.letters import lower_ascii
+from storage.encoding.ascii_case import lower_ascii
 
 # ── slices and search ───────────────────────────────────────────────────────────────────────────────────────────────
 

@@ -16,7 +16,7 @@ from frontend.sql.binder.types import Types
 from frontend.system.object_names import composite_of, find_relation_oid
 from frontend.system.registry import VirtualRelation, find, find_by_oid
 from frontend.types.registry import is_known_type
-from storage.catalog import CompositeType, Relation
+from storage.catalog.objects import CompositeType, Relation
 
 # ── visibility ──────────────────────────────────────────────────────────────────────────────────────────────────────
 

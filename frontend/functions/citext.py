@@ -1,6 +1,6 @@
 """The extension citext (PostgreSQL's manual, F.9): texts whose letters' case does not matter where they are compared.
 
-A value is the text as it was written. Rows, keys, sorting and hashing know the type by its OID (`storage/type_forms.py`); here are its operators and
+A value is the text as it was written. Rows, keys, sorting and hashing know the type by its OID (`storage/catalog/type_oids.py`); here are its operators and
 functions. Patterns ignore case as `~~*` and `~*` do.
 """
 
@@ -16,7 +16,7 @@ from frontend.functions import conversions, pattern_matching, strings
 from frontend.functions.aggregates import KeyedExtreme
 from frontend.functions.hashing import hash_text, hash_text_extended
 from frontend.types.network import full_text
-from storage.letters import lower_ascii, upper_ascii
+from storage.encoding.ascii_case import lower_ascii, upper_ascii
 
 _NAMES = {"lower_ascii": lower_ascii}
 

@@ -34,7 +34,7 @@ from frontend.types.jsondata import jsonb_key
 from frontend.types.moments import timetz_key
 from frontend.types.registry import hash_key, sort_key
 from frontend.types.zones import MICROSECONDS_PER_DAY, MICROSECONDS_PER_SECOND
-from storage.records import Record
+from storage.encoding.records import Record
 
 OPERATORS: dict[str, Callable[[Any, Any], bool]] = {
     "=": operator.eq,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from frontend.builtin.registry import scalar
 from frontend.context import Context
 from frontend.errors import SqlError
-from storage.catalog import EnumType
+from storage.catalog.objects import EnumType
 
 
 def _keys(context: Context, oid: int) -> list[str]:

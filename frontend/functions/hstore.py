@@ -19,8 +19,8 @@ from frontend.types.jsondata import canonical_jsonb
 from frontend.types.records import field_types
 from frontend.types.registry import type_by_oid
 from frontend.types.user_types import checked_in_domain
-from storage.catalog import Domain
-from storage.records import Record, record_class
+from storage.catalog.objects import Domain
+from storage.encoding.records import Record, record_class
 
 Texts = list[Any]
 

@@ -27,7 +27,7 @@ from frontend.types.decimals import format_numeric, parse_numeric
 from frontend.types.encodings import ENCODINGS, find_encoding
 from frontend.types.interval import interval_key
 from frontend.types.registry import format_type, type_by_oid
-from storage.catalog import Role
+from storage.catalog.objects import Role
 
 # ── the session ─────────────────────────────────────────────────────────────────────────────────────────────────────
 

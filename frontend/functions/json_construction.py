@@ -24,8 +24,8 @@ from frontend.types.hstore import json_text
 from frontend.types.jsondata import canonical_jsonb, dump_json
 from frontend.types.records import field_types
 from frontend.types.registry import is_array, type_by_oid
-from storage.records import Record
-from storage.type_forms import HSTORE_OID, form_of
+from storage.catalog.type_oids import HSTORE_OID, form_of
+from storage.encoding.records import Record
 
 _ISO = ("ISO", "MDY")
 _NUMBERS = frozenset({oids.FLOAT4, oids.FLOAT8, oids.NUMERIC})

@@ -25,9 +25,9 @@ from frontend.types.jsondata import canonical_jsonb
 from frontend.types.records import field_types
 from frontend.types.registry import element_type, format_type, is_array, is_known_type, type_by_oid
 from frontend.types.user_types import checked_in_domain
-from storage.catalog import CompositeType, Domain
-from storage.records import record_class
-from storage.type_forms import element_of
+from storage.catalog.objects import CompositeType, Domain
+from storage.catalog.type_oids import element_of
+from storage.encoding.records import record_class
 
 Column = tuple[str, int, int]  # name, type, typmod
 

@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 from frontend.builtin.registry import scalar
 from frontend.errors import SqlError, unsupported
 from frontend.heavy import heavy
-from storage.letters import lower_ascii
+from storage.encoding.ascii_case import lower_ascii
 
 _LITERAL, _COMPRESSED, _PROTECTED, _KEY, _CHECK = 11, 8, 18, 3, 19
 _CIPHERS = {"aes": 7, "aes128": 7, "aes192": 8, "aes256": 9}

@@ -13,7 +13,7 @@ from functools import cache
 from frontend.builtin.registry import scalar
 from frontend.errors import SqlError, unsupported
 from frontend.heavy import heavy
-from storage.letters import lower_ascii
+from storage.encoding.ascii_case import lower_ascii
 
 _DIGITS = "./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
 _BLOWFISH_DIGITS = "./ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789"

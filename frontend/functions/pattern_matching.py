@@ -19,7 +19,7 @@ from frontend.errors import SqlError
 from frontend.functions.automata import Expression, Match
 from frontend.functions.regular_expressions import Flags, apply_options, compile_expression
 from frontend.functions.sizes import limited
-from storage.letters import lower_ascii
+from storage.encoding.ascii_case import lower_ascii
 
 Matcher = Callable[[str], bool]
 

@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 from frontend.builtin.registry import scalar
 from frontend.errors import SqlError, unsupported
 from frontend.heavy import heavy
-from storage.letters import lower_ascii
+from storage.encoding.ascii_case import lower_ascii
 
 RANDOM_BYTES_MAX = 1024
 _BLOCK_BYTES = 16

@@ -25,7 +25,7 @@ from frontend.types.ranges import (
     range_type_among,
 )
 from frontend.types.zones import MICROSECONDS_PER_SECOND
-from storage.rows import Range
+from storage.encoding.rows import Range
 
 Either = Range | Multirange
 Types = tuple[int, ...]

@@ -12,7 +12,7 @@ from frontend.context import Context
 from frontend.errors import SqlError
 from frontend.information import Steps
 from frontend.types import oids
-from storage.records import Record, record_class
+from storage.encoding.records import Record, record_class
 
 _SlotAndLsn = record_class((oids.NAME, oids.PG_LSN))
 ChangeRow = tuple[int, int, bytes]

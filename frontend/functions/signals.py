@@ -12,7 +12,7 @@ from frontend.builtin.registry import scalar
 from frontend.context import Context
 from frontend.errors import SqlError
 from frontend.memberships import is_superuser
-from storage.catalog import SIGNAL_BACKEND_ROLE_OID
+from storage.catalog.objects import SIGNAL_BACKEND_ROLE_OID
 
 WAIT_SECONDS = 0.01
 

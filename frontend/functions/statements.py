@@ -9,7 +9,7 @@ from typing import Any
 from frontend.builtin.registry import scalar, set_returning
 from frontend.context import Context
 from frontend.errors import SqlError
-from storage.catalog import READ_ALL_STATS_ROLE_OID
+from storage.catalog.objects import READ_ALL_STATS_ROLE_OID
 
 _NEVER = (0,) * 10 + (0.0,) * 4 + (0, 0, Decimal(0)) + (0, 0.0) * 4
 """Buffers, their times, the write-ahead log, and just-in-time compilation: there is none of it, or it is nobody's in particular."""

@@ -21,7 +21,7 @@ from frontend.functions.sizes import TEXT_BYTES_MAX, limited
 from frontend.heavy import VALUE_BYTES_MAX, heavy
 from frontend.keywords import quote_identifier, quote_literal
 from frontend.types.integers import parse_integer, saturating_int
-from storage.letters import lower_ascii, upper_ascii
+from storage.encoding.ascii_case import lower_ascii, upper_ascii
 
 # ── concatenation ───────────────────────────────────────────────────────────────────────────────────────────────────
 

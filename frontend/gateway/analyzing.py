@@ -15,8 +15,8 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 
 from frontend.sql.planner.analysis import Analysis, Sampler
-from storage import keys
-from storage.catalog import Table
+from storage.catalog.objects import Table
+from storage.encoding import keys
 
 if TYPE_CHECKING:
     from frontend.sql.planner.statistics import Statistics

@@ -35,10 +35,10 @@ from frontend.sql.ddl import rewrite
 from frontend.sql.ddl.draft import CatalogDraft, IdentifierAllocator
 from journal.errors import NodeFatal
 from journal.event import Outcome, Provenance, Verdict
-from storage import keys
-from storage.catalog import Index, Role, Table
-from storage.jobs import Job, StoredJob, all_jobs, encode_job, find_job, job_key
-from storage.rows import table_decoder
+from storage.catalog.objects import Index, Role, Table
+from storage.encoding import keys
+from storage.encoding.rows import table_decoder
+from storage.mvcc.index_jobs import Job, StoredJob, all_jobs, encode_job, find_job, job_key
 
 if TYPE_CHECKING:
     from frontend.isolation.claims import Claims

@@ -31,8 +31,8 @@ import msgspec
 from frontend.gateway.advisory_locks import COMMITTED, AdvisoryLocks, Done, LockKey, Queues, Ticket
 from frontend.isolation.verdicts import refusal
 from journal.event import Lock, LockStrength, Proposal, Verdict, Write, WriteKind
-from storage import keys
-from storage.messages import LOCKS_STORAGE_ID
+from storage.encoding import keys
+from storage.encoding.messages import LOCKS_STORAGE_ID
 
 if TYPE_CHECKING:
     from journal.event import Event

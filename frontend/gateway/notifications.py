@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from frontend.wire.messages import notification_response
-from storage.messages import NOTIFICATIONS_PREFIX, decode_notification
+from storage.encoding.messages import NOTIFICATIONS_PREFIX, decode_notification
 
 if TYPE_CHECKING:
     from journal.event import Event

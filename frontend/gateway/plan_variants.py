@@ -28,7 +28,7 @@ from storage.optimizations import ENABLED
 
 if TYPE_CHECKING:
     from frontend.sql.planner.statistics import TableStatistics
-    from storage.catalog import Catalog
+    from storage.catalog.objects import Catalog
 
 CUSTOM_COST_MIN = 100_000.0
 """Estimated µs from which a statement gets a custom plan; making one takes some milliseconds."""

@@ -23,7 +23,7 @@ from frontend.sql.plan.walk import walk, walk_local
 from frontend.types import oids
 from frontend.types.registry import type_by_oid
 from frontend.wire import messages
-from storage.catalog import is_temporary
+from storage.catalog.objects import is_temporary
 from storage.optimizations import ENABLED
 
 if TYPE_CHECKING:

@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Protocol
 import msgspec
 
 from journal.event import Proposal, Verdict, WriteKind
-from storage import keys
-from storage.catalog import DATABASE_OID
-from storage.messages import PRESENCE_STORAGE_ID
+from storage.catalog.objects import DATABASE_OID
+from storage.encoding import keys
+from storage.encoding.messages import PRESENCE_STORAGE_ID
 
 if TYPE_CHECKING:
     from storage.view import View

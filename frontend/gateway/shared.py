@@ -66,10 +66,10 @@ from journal.event import Proposal, Provenance, Verdict
 from journal.histogram import Histogram
 from journal.log.timelines import Timelines
 from journal.proposals.large_transaction import Chunk
-from storage.catalog import MaterializedView
+from storage.catalog.objects import MaterializedView
+from storage.local.temporary_tables import TemporaryStore
+from storage.local.write_spill import Overflow
 from storage.optimizations import ENABLED
-from storage.spilled import Overflow
-from storage.temporary import TemporaryStore
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -77,7 +77,7 @@ if TYPE_CHECKING:
     from frontend.information import SenderRow
     from frontend.stream.retention import SlotRetention
     from frontend.wire.session_contract import TransactionStatus
-    from storage.catalog import Catalog, Relation
+    from storage.catalog.objects import Catalog, Relation
     from storage.view import View
 
 PARSED_TEXT_MAX = 2000

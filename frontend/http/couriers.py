@@ -44,7 +44,7 @@ from frontend.stream.webhooks import (
 from journal.errors import NodeFatal
 from journal.event import Proposal, Verdict, Write, WriteKind
 from journal.log.lookup import position_behind
-from storage.beforeimages import HistoryRemoved
+from storage.before_images import HistoryRemoved
 
 logger = logging.getLogger(__name__)
 

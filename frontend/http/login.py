@@ -35,7 +35,7 @@ from frontend.wire.access_rules import Caller, parse_address
 from frontend.wire.admission import Admission, common_name
 from frontend.wire.session_contract import Startup
 from journal.pending_connections import network_of
-from storage.catalog import READ_ALL_STATS_ROLE_OID
+from storage.catalog.objects import READ_ALL_STATS_ROLE_OID
 from storage.view import View
 
 USER = "postgres"

@@ -37,8 +37,8 @@ from frontend.wire.admission import credential_revoked
 from frontend.wire.cancellation import CancelRegistry
 from frontend.wire.session_contract import Startup
 from journal.errors import NodeFatal
-from storage.beforeimages import HistoryRemoved
-from storage.catalog import Catalog
+from storage.before_images import HistoryRemoved
+from storage.catalog.objects import Catalog
 
 STREAMS_MAX = 200
 RIGHTS_SECONDS = 0.5

@@ -28,7 +28,7 @@ from typing import Protocol
 
 from frontend.errors import SqlError
 from journal.event import LockStrength, WriteKind
-from storage.keys import TEMPORARY_KEYS
+from storage.encoding.keys import TEMPORARY_KEYS
 
 LOOK, KEY_SHARE, SHARE, NO_KEY_UPDATE, UPDATE = range(5)
 """LOOK: wants to know whether a key is there, when whoever is changing it has decided; it keeps nothing."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from storage.keys import PREFIX_LENGTH, successor
+from storage.encoding.keys import PREFIX_LENGTH, successor
 
 KEYS_MAX = 8192
 RANGES_MAX = 64

@@ -2,7 +2,7 @@
 
     shared Catalog ──over──▶ Catalog with the session's own objects      what every statement of the session is planned with
     COMMIT ──take──▶ what concerns temporary tables leaves the transaction; the rest is proposed, if there is any
-           ──pour──▶ rows are in the store (`storage.temporary`), some thousand at a time
+           ──pour──▶ rows are in the store (`storage.local.temporary_tables`), some thousand at a time
            ──keep──▶ definitions are so from now on
 
 Until COMMIT both are what they are for ordinary tables: rows in the transaction's buffer, definitions in its draft of the catalog. So savepoints, ROLLBACK,
@@ -18,16 +18,16 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import msgspec
 
 from frontend.errors import SqlError
-from storage.catalog import Catalog, CatalogObject, Index, Sequence, Table, View, is_temporary
-from storage.keys import TEMPORARY_KEYS
-from storage.spilled import SpilledWrites, in_memory
+from storage.catalog.objects import Catalog, CatalogObject, Index, Sequence, Table, View, is_temporary
+from storage.encoding.keys import TEMPORARY_KEYS
+from storage.local.write_spill import SpilledWrites, in_memory
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
     from frontend.isolation.transaction import Transaction, Write
-    from storage.spilled import SpilledWrites
-from storage.temporary import TemporaryStore
+    from storage.local.write_spill import SpilledWrites
+from storage.local.temporary_tables import TemporaryStore
 
 own_versions = count(-1, -1)
 """Versions of catalogs that only one session has: nothing else of this process has them, because plan caches key on them."""

@@ -35,9 +35,9 @@ from frontend.isolation.unread import UnreadWrites, put_unread
 from frontend.isolation.visibility import Reader, StatementView
 from journal.event import LockStrength, Proposal, Provenance, WriteKind
 from journal.proposals.large_transaction import Chunk
-from storage.catalog import is_temporary
-from storage.keys import TEMPORARY_KEYS
-from storage.messages import (
+from storage.catalog.objects import is_temporary
+from storage.encoding.keys import TEMPORARY_KEYS
+from storage.encoding.messages import (
     METADATA_KEY,
     StoredMessage,
     StoredNotification,
@@ -47,8 +47,8 @@ from storage.messages import (
     message_key,
     notification_key,
 )
-from storage.spilled import MergedScan, Overflow, SpilledWrites, in_memory
-from storage.temporary import AnyScan, AnyStore
+from storage.local.temporary_tables import AnyScan, AnyStore
+from storage.local.write_spill import MergedScan, Overflow, SpilledWrites, in_memory
 
 INSERT = int(WriteKind.INSERT)
 UPDATE = int(WriteKind.UPDATE)

@@ -7,7 +7,7 @@ then looked at half a dozen times for nothing, and each look costs as much as en
 
 Who writes here has to be sure of three things: the transaction ends with the running statement, the statement does not read these rows itself, and no two writes have the same key.
 
-What is more than may stay in memory goes into a file, piece by piece as it is packed. One by one into RocksDB and out again (`storage.spilled`), as rows have to that may be read, each would take
+What is more than may stay in memory goes into a file, piece by piece as it is packed. One by one into RocksDB and out again (`storage.local.write_spill`), as rows have to that may be read, each would take
 several times as long.
 """
 
@@ -22,7 +22,7 @@ from journal.event import Write, decode_writes
 from journal.proposals.large_transaction import PackedWrites, pack
 
 if TYPE_CHECKING:
-    from storage.spilled import Overflow
+    from storage.local.write_spill import Overflow
 
 Data = bytes  # for `Packing`, which has an attribute with the name of the type
 PIECE_BYTES = 512 << 10

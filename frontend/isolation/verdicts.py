@@ -8,13 +8,13 @@ from frontend.errors import SqlError
 from frontend.rights import may_tell
 from frontend.types.registry import type_by_oid
 from journal.event import Outcome, Verdict
-from storage import keys
-from storage.catalog import FIRST_USER_STORAGE_ID, Catalog, Index, Table
-from storage.rows import table_decoder
+from storage.catalog.objects import FIRST_USER_STORAGE_ID, Catalog, Index, Table
+from storage.encoding import keys
+from storage.encoding.rows import table_decoder
 
 if TYPE_CHECKING:
     from frontend.context import Context
-    from storage.mvcc import VersionedStore
+    from storage.mvcc.store import VersionedStore
 
 OC000 = "change conflicts with another transaction, please retry: (OC000)"
 OC001 = "schema has been updated by another transaction, please retry: (OC001)"

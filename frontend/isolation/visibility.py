@@ -20,11 +20,11 @@ from collections.abc import Iterable, Iterator, Mapping, MutableMapping, Sequenc
 from itertools import chain, islice
 from typing import Any, Protocol
 
-from storage.columns import ColumnScan, RowScan
-from storage.keys import TEMPORARY_KEYS
+from storage.cache.column_pages import ColumnScan, RowScan
+from storage.encoding.keys import TEMPORARY_KEYS
+from storage.local.temporary_tables import AnyScan, AnyStore
+from storage.local.write_spill import MergedScan, SpilledWrites, Write
 from storage.optimizations import ENABLED
-from storage.spilled import MergedScan, SpilledWrites, Write
-from storage.temporary import AnyScan, AnyStore
 
 
 class Source(Protocol):
@@ -113,7 +113,7 @@ class Reader:
     def scan_columns(
         self, low: bytes, high: bytes, places: Sequence[int], added: Sequence[Any]
     ) -> ColumnScan | RowScan:
-        """Scan some columns of all rows between `low` and `high`; see `storage.columns.ColumnScan`."""
+        """Scan some columns of all rows between `low` and `high`; see `storage.cache.column_pages.ColumnScan`."""
         if self.serializable or low >= TEMPORARY_KEYS or self.may_have_written(low, high):
             return RowScan(self.scan(low, high), places, added)
         return self.store.scan_columns(low, high, self.snapshot, places, added)
@@ -200,7 +200,7 @@ class _BufferScan:
         self.done = False
 
     def fetch(self, limit: int) -> list[tuple[bytes, bytes]]:
-        """Like `storage.scans.Scan.fetch`."""
+        """Like `storage.mvcc.scans.Scan.fetch`."""
         view = self._view
         # The sorted keys change between two calls, so an iterator over them cannot be kept.
         keys = list(islice(view.transaction.written_keys(self._low, self._high, reverse=self._reverse), limit + 1))

@@ -14,7 +14,7 @@ from frontend.offload.errands import Errand, run_errand
 from frontend.offload.tasks import TICK
 from frontend.stream.decoder import Decoder
 from journal.log.lookup import lsn_of
-from storage.beforeimages import HistoryRemoved
+from storage.before_images import HistoryRemoved
 
 if TYPE_CHECKING:
     from frontend.offload.copies import Copies

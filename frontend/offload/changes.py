@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from frontend.isolation.claims import Claimed
 from frontend.isolation.transaction import Write
-from storage.spilled import TAKEN_BACK, SpilledWrites, in_memory
+from storage.local.write_spill import TAKEN_BACK, SpilledWrites, in_memory
 
 if TYPE_CHECKING:
     from frontend.offload.portable import PortableSession

@@ -38,7 +38,7 @@ from frontend.offload.leaving import Left, at_work, copy_left_to, works_for_all
 from frontend.offload.tasks import TICK, WRITABLE, Signal, TaskRunner, in_line
 from frontend.sql.executor.state import Sleep
 from journal.errors import BorealError
-from storage.versions import DamagedView
+from storage.encoding.versions import DamagedView
 
 if TYPE_CHECKING:
     from types import FrameType

@@ -29,7 +29,7 @@ PREEMPTIBLE = frozenset(
         "frontend.access_lists", "frontend.builtin", "frontend.context", "frontend.errors", "frontend.functions",
         "frontend.heavy", "frontend.information", "frontend.keywords", "frontend.memberships", "frontend.parameters",
         "frontend.rights", "frontend.sql", "frontend.system", "frontend.types",
-        "storage.catalog", "storage.keys", "storage.letters", "storage.records", "storage.rows", "storage.type_forms",
+        "storage.catalog.objects", "storage.encoding.keys", "storage.encoding.ascii_case", "storage.encoding.records", "storage.encoding.rows", "storage.catalog.type_oids",
         # The way from a message to a plan and from rows to a reply, which changes one session only.
         "frontend.gateway.long_values", "frontend.gateway.plan_variants", "frontend.gateway.plans",
         "frontend.gateway.shared",

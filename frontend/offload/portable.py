@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from frontend.sql.ddl.sequences import SessionSequences
     from frontend.sql.executor.temporary_files import Counts
     from frontend.wire.session_contract import Connection
-    from storage.catalog import Catalog
+    from storage.catalog.objects import Catalog
     from storage.view import View
 
 

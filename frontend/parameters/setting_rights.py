@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError
 from frontend.parameters.settings import TOKENS_VALID_FROM, TRACK_STATEMENTS, definitions, postgresql_fact
-from storage.catalog import READ_ALL_SETTINGS_ROLE_OID
+from storage.catalog.objects import READ_ALL_SETTINGS_ROLE_OID
 
 if TYPE_CHECKING:
     from frontend.rights import Principal

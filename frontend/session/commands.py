@@ -31,12 +31,12 @@ from frontend.sql.parser import syntax, syntax_commands, syntax_upkeep
 from frontend.sql.plan.logical import Column
 from frontend.stream.slots import position_of_snapshot
 from frontend.types import oids
-from storage.catalog import CHECKPOINT_ROLE_OID, Table, View, is_temporary
+from storage.catalog.objects import CHECKPOINT_ROLE_OID, Table, View, is_temporary
 from storage.optimizations import ENABLED
 
 if TYPE_CHECKING:
     from frontend.session.client import Client
-    from storage.catalog import Relation
+    from storage.catalog.objects import Relation
 
 Steps = Generator[Signal, None, "CommandResult"]
 

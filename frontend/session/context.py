@@ -22,7 +22,7 @@ from frontend.session.clock import postgres_now
 from frontend.session.notices import Notices
 from frontend.system.registry import SYSTEM_SCHEMAS
 from frontend.wire import messages
-from storage.catalog import Role, is_temporary
+from storage.catalog.objects import Role, is_temporary
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from frontend.sql.ddl.sequences import SessionSequences
     from frontend.wire.session_contract import Connection
     from journal.event import Provenance
-    from storage.catalog import Catalog
+    from storage.catalog.objects import Catalog
 
 _NOTICE_LEVELS = {
     "debug5": 0,

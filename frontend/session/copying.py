@@ -58,12 +58,12 @@ from frontend.wire.copy import CopyOptions
 from frontend.wire.copy_in import COPY_DEFAULT, ColumnRows, Decoder, Row, make_decoder
 from frontend.wire.copy_out import BinaryEncoder, make_text_encoder
 from frontend.wire.translation import copy_data_to_client
-from storage.catalog import AnyView, MaterializedView, Table, View, is_temporary
-from storage.catalog import Column as TableColumn
-from storage.catalog import Sequence as CatalogSequence
-from storage.keys import prefix, successor
+from storage.catalog.objects import AnyView, MaterializedView, Table, View, is_temporary
+from storage.catalog.objects import Column as TableColumn
+from storage.catalog.objects import Sequence as CatalogSequence
+from storage.encoding.keys import prefix, successor
+from storage.encoding.rows import columns_decoder
 from storage.optimizations import ENABLED
-from storage.rows import columns_decoder
 
 if TYPE_CHECKING:
     from frontend.context import Context

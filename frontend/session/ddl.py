@@ -52,8 +52,8 @@ if TYPE_CHECKING:
     from frontend.gateway.plans import Arguments
     from frontend.isolation.transaction import Transaction
     from frontend.session.client import Client
-    from storage.catalogs import Catalogs
-    from storage.jobs import Job
+    from storage.catalog.databases import Catalogs
+    from storage.mvcc.index_jobs import Job
 
 
 class SessionEnvironment:

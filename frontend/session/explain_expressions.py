@@ -15,7 +15,7 @@ from frontend.types.registry import format_type, type_by_oid
 
 if TYPE_CHECKING:
     from frontend.context import Context
-    from storage.catalog import Catalog
+    from storage.catalog.objects import Catalog
 
 _COMMUTED = {"=": "=", "<": ">", ">": "<", "<=": ">=", ">=": "<="}
 _NOBODY: frozenset[int] = frozenset()

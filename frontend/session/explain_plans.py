@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from frontend.sql.compiler.plan import CompiledPlan
     from frontend.sql.executor.instruments import Instrument
     from frontend.sql.executor.state import ExecutionState
-    from storage.catalog import Catalog
+    from storage.catalog.objects import Catalog
 
 Node = dict[str, Any]
 

@@ -8,7 +8,7 @@ from frontend.errors import SqlError
 from frontend.parameters.setting_rights import require_settable
 from frontend.session.identity import NO_ROLE, find_role
 from frontend.wire.session_contract import Startup
-from storage.catalog import DATABASE_OID, Database, Role
+from storage.catalog.objects import DATABASE_OID, Database, Role
 
 if TYPE_CHECKING:
     from frontend.session.context import SessionContext

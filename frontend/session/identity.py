@@ -15,13 +15,13 @@ from frontend.errors import SqlError
 from frontend.memberships import LoggedIn, can_set_role, is_superuser
 from frontend.rights import Principal
 from frontend.types.stored_moments import moment_of
-from storage.catalog import DATABASE_OID, Role
+from storage.catalog.objects import DATABASE_OID, Role
 
 if TYPE_CHECKING:
     from frontend.parameters.settings import Settings
     from frontend.wire.session_contract import Startup
-    from storage.catalog import Catalog
-    from storage.catalogs import Catalogs
+    from storage.catalog.databases import Catalogs
+    from storage.catalog.objects import Catalog
 
 NO_ROLE = 0
 

@@ -20,12 +20,12 @@ from frontend.sql.ddl.index_jobs import defer
 from frontend.sql.executor.state import Sleep
 from frontend.sql.executor.values import waiting
 from frontend.sql.parser import syntax_commands, syntax_upkeep
-from storage.catalog import Index, Table
+from storage.catalog.objects import Index, Table
 
 if TYPE_CHECKING:
     from frontend.gateway.plans import Arguments
     from frontend.session.client import Client
-    from storage.jobs import Job
+    from storage.mvcc.index_jobs import Job
 
 IN_LINE_SECONDS = 0.05
 """For so long writers stand behind a definition that waits for others."""

@@ -40,9 +40,9 @@ from frontend.stream.losses import losses
 from frontend.types.datetime import UNIX_EPOCH_MICROSECONDS
 from frontend.wire.messages import admin_shutdown
 from journal.log.lookup import author_of, positions_between, some_records
-from storage import keys
-from storage.catalog import FIRST_USER_STORAGE_ID, Table, is_temporary
-from storage.messages import StoredMessage, StoredNotification
+from storage.catalog.objects import FIRST_USER_STORAGE_ID, Table, is_temporary
+from storage.encoding import keys
+from storage.encoding.messages import StoredMessage, StoredNotification
 
 if TYPE_CHECKING:
     from frontend.information import AdvisoryKey, JournalRange
@@ -51,7 +51,7 @@ if TYPE_CHECKING:
     from frontend.stream.slots import Done
     from journal.event import Provenance
     from journal.log.event_log import EventLog, Found, Place
-    from storage.catalog import Sequence
+    from storage.catalog.objects import Sequence
 
 ALL_TABLES = keys.prefix(FIRST_USER_STORAGE_ID, 0), b"\xff" * keys.PREFIX_LENGTH
 """Who reads the journal reads all of them."""

@@ -15,7 +15,7 @@ from typing import Any
 from frontend.isolation.claims import Claims
 from frontend.isolation.transaction import Transaction
 from journal.pacing import OTHERS_SHARE
-from storage.spilled import SpilledWrites, in_memory
+from storage.local.write_spill import SpilledWrites, in_memory
 
 LARGE_BYTES = 4 << 20
 """From here on it is worth the trouble."""

@@ -28,7 +28,7 @@ from frontend.stream.slots import other_timeline, snapshot_name
 from frontend.types import oids
 from frontend.wire import messages
 from frontend.wire.rowencoder import compile_row_encoder
-from storage.catalog import Role
+from storage.catalog.objects import Role
 
 if TYPE_CHECKING:
     from frontend.gateway.shared import Gateway

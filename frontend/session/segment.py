@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from frontend.gateway.plans import BoundedCache
     from frontend.session.client import Client
     from frontend.wire.rowencoder import RowEncoder
-    from storage.catalog import Catalog
+    from storage.catalog.objects import Catalog
 
 PARAMETERS_MAX = 100
 """A statement with more parameters goes the ordinary way."""

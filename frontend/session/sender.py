@@ -25,8 +25,8 @@ from frontend.wire import messages
 from frontend.wire.admission import credential_revoked
 from journal.errors import BorealError
 from journal.log.lookup import position_behind
-from storage.beforeimages import HistoryRemoved
-from storage.catalog import Role
+from storage.before_images import HistoryRemoved
+from storage.catalog.objects import Role
 
 if TYPE_CHECKING:
     from frontend.parameters.settings import Settings

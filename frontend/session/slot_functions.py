@@ -20,8 +20,8 @@ from frontend.stream.output_options import Option, OutputOptions, output_of
 from frontend.stream.permission import Permission
 from frontend.stream.slots import Slot, lost, removed, require_database, snapshot_name
 from journal.log.lookup import position_after, position_behind
-from storage.beforeimages import HistoryRemoved
-from storage.catalog import Role
+from storage.before_images import HistoryRemoved
+from storage.catalog.objects import Role
 
 if TYPE_CHECKING:
     from frontend.session.client import Client

@@ -23,12 +23,12 @@ from frontend.offload.tasks import TICK, Signal
 from frontend.sql.binder.statement import has_option
 from frontend.sql.executor.values import waiting
 from frontend.system.relations import CLASS_OID
-from storage import keys
-from storage.catalog import Table, View, is_temporary
+from storage.catalog.objects import Table, View, is_temporary
+from storage.encoding import keys
 
 if TYPE_CHECKING:
     from frontend.session.client import Client
-    from storage.catalog import Catalog, CatalogObject, Relation
+    from storage.catalog.objects import Catalog, CatalogObject, Relation
 
 _NOTHING = ("access share", "row share")
 

@@ -10,7 +10,7 @@ from frontend.offload.tasks import TICK, Signal
 from frontend.session import as_of
 from frontend.sql.parser import syntax, syntax_commands
 from frontend.wire import messages
-from storage.catalog import Table
+from storage.catalog.objects import Table
 
 if TYPE_CHECKING:
     from frontend.session.client import Client

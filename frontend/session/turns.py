@@ -25,7 +25,7 @@ from frontend.errors import SqlError
 from frontend.isolation.claims import UPDATE, Claimed, KeyIsBusy, WritesTooMuch
 from frontend.offload.tasks import PARK, TICK, Signal
 from frontend.sql.executor.state import Sleep
-from storage.catalog import is_temporary
+from storage.catalog.objects import is_temporary
 
 if TYPE_CHECKING:
     from frontend.isolation.claims import Claims

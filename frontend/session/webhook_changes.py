@@ -36,8 +36,8 @@ from frontend.stream.webhooks import (
     failures_prefix,
     new_secret,
 )
-from storage import keys
-from storage.catalog import Table
+from storage.catalog.objects import Table
+from storage.encoding import keys
 
 if TYPE_CHECKING:
     from frontend.session.client import Client

@@ -16,11 +16,11 @@ from typing import Any, NamedTuple
 import msgspec
 
 from frontend.stream.relations import StreamedRelation
-from storage.catalog import DATABASE_OID, Catalog
-from storage.catalogs import Catalogs
+from storage.catalog.databases import Catalogs
+from storage.catalog.objects import DATABASE_OID, Catalog
 
 Row = Sequence[Any]
-"""Values by attribute number - 1, as `storage.rows.row_decoder` gives them."""
+"""Values by attribute number - 1, as `storage.encoding.rows.row_decoder` gives them."""
 
 
 TableName = tuple[str, str]

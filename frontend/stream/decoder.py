@@ -28,10 +28,10 @@ from frontend.stream.relations import KeyOnly, Relations, StreamedRelation
 from journal.event import Event, Write, WriteKind
 from journal.log.event_log import Located
 from journal.value_chunks import Joiner
-from storage import keys
-from storage.beforeimages import BeforeImages, HistoryRemoved
-from storage.catalogs import Catalogs
-from storage.messages import (
+from storage.before_images import BeforeImages, HistoryRemoved
+from storage.catalog.databases import Catalogs
+from storage.encoding import keys
+from storage.encoding.messages import (
     JOBS_STORAGE_ID,
     LOCKS_STORAGE_ID,
     MESSAGES_PREFIX,

@@ -30,9 +30,9 @@ from journal.event import Event, WriteKind, decode_event, decode_event_head
 from journal.log.event_log import Found, Located, Place
 from journal.log.event_records import EVENT_PREFIX_BYTES, KIND_EVENTS, bodies_of
 from journal.value_chunks import Joiner
-from storage import keys
-from storage.catalog import Table
-from storage.messages import MESSAGES_PREFIX
+from storage.catalog.objects import Table
+from storage.encoding import keys
+from storage.encoding.messages import MESSAGES_PREFIX
 from storage.view import CATALOG_PREFIX, View
 
 SLICE_SECONDS = 0.001

@@ -26,8 +26,8 @@ from frontend.types.datetime import (
 )
 from frontend.types.registry import is_array, type_by_oid
 from frontend.types.zones import MICROSECONDS_PER_DAY, MICROSECONDS_PER_SECOND
-from storage.catalog import Catalog
-from storage.rows import Interval
+from storage.catalog.objects import Catalog
+from storage.encoding.rows import Interval
 
 ObjectEncoder = Callable[[Sequence[Any]], bytes]
 Converter = Callable[[Any], Any]

@@ -14,7 +14,7 @@ from frontend.rights import readable_columns
 from frontend.stream.history import jsonb_object, members
 from journal.event import NO_PROVENANCE, Provenance
 from journal.proposals.transaction_ids import NODE_BITS
-from storage.catalog import READ_ALL_STATS_ROLE_OID, Schema, Table
+from storage.catalog.objects import READ_ALL_STATS_ROLE_OID, Schema, Table
 
 CLOCKS_APART_US_MAX = 1_000_000
 """A transaction's id may be of a clock that is ahead of its commit timestamp's."""

@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING
 
 from frontend.access_lists import HISTORY
 from frontend.rights import Principal, could_read, denied, earlier_principal, history_denied, may_tell
-from storage.catalog import READ_ALL_DATA_ROLE_OID, Role, Schema, Table
+from storage.catalog.objects import READ_ALL_DATA_ROLE_OID, Role, Schema, Table
 
 if TYPE_CHECKING:
     from frontend.stream.changes import Part
     from frontend.stream.relations import StreamedRelation
-    from storage.catalogs import Catalogs
+    from storage.catalog.databases import Catalogs
     from storage.view import View
 
 

@@ -19,7 +19,7 @@ from frontend.sql.compiler.row_functions import row_test
 from frontend.system.publications import bound_filter, entry_of, published_columns, publishes
 
 if TYPE_CHECKING:
-    from storage.catalog import Catalog, Publication, PublishedRelation, Table
+    from storage.catalog.objects import Catalog, Publication, PublishedRelation, Table
 
 Filter = Callable[[Sequence[Any]], bool]
 """Whether a row is published; it takes the row's values by attribute number - 1. Raises SqlError where the condition fails."""

@@ -6,10 +6,10 @@ import copy
 from collections.abc import Collection
 from typing import Any, NamedTuple
 
-from storage import keys
-from storage.catalog import Catalog, Column, Index, MaterializedView, Table, UserType
-from storage.catalogs import Catalogs
-from storage.rows import table_decoder
+from storage.catalog.databases import Catalogs
+from storage.catalog.objects import Catalog, Column, Index, MaterializedView, Table, UserType
+from storage.encoding import keys
+from storage.encoding.rows import table_decoder
 
 
 class KeyOnly(list[Any]):

@@ -18,8 +18,8 @@ from frontend.sql.parser.dialect import tokenize
 from frontend.stream.changes import Change, Definition, Message, Operation, Part, TableName
 from frontend.stream.permission import could_follow, could_read_messages, has_history, reads_messages
 from frontend.stream.relations import StreamedRelation
-from storage.catalog import READ_ALL_DATA_ROLE_OID, Catalog, Role, Schema, Table
-from storage.catalogs import Catalogs
+from storage.catalog.databases import Catalogs
+from storage.catalog.objects import READ_ALL_DATA_ROLE_OID, Catalog, Role, Schema, Table
 from storage.view import View
 
 OPERATIONS = frozenset({int(operation) for operation in Operation})

@@ -31,9 +31,9 @@ from frontend.stream.tail import Tail
 from journal.event import NO_PROVENANCE, Outcome, Proposal, Provenance, Verdict, Write, WriteKind
 from journal.log.lookup import lsn_of
 from journal.log.timelines import Timelines
-from storage import keys
-from storage.catalog import DATABASE_OID
-from storage.messages import SLOTS_STORAGE_ID
+from storage.catalog.objects import DATABASE_OID
+from storage.encoding import keys
+from storage.encoding.messages import SLOTS_STORAGE_ID
 from storage.view import View
 
 PROGRESS_SECONDS = 1.0

@@ -12,9 +12,9 @@ from collections.abc import Sequence
 from frontend.stream.changes import Row
 from frontend.stream.relations import StreamedRelation
 from frontend.stream.tail import STEP_SECONDS, Tail
-from storage import keys
-from storage.beforeimages import HistoryRemoved
-from storage.mvcc import StoredScan
+from storage.before_images import HistoryRemoved
+from storage.encoding import keys
+from storage.mvcc.store import StoredScan
 
 ROWS_MAX = 500
 _BEHIND_KEY = b"\xff" * 9

@@ -8,7 +8,7 @@ from frontend.context import plain_context
 from frontend.types import oids
 from frontend.types.registry import binary_encoder, text_encoder
 from frontend.wire.rowencoder import ValueEncoder
-from storage.catalog import Catalog
+from storage.catalog.objects import Catalog
 
 _OF_THEIR_OWN = (
     frozenset({oids.INT2, oids.INT4, oids.INT8, oids.OID, oids.XID, oids.CID, oids.BOOL}) | oids.STRING_TYPES

@@ -18,8 +18,8 @@ from urllib.parse import urlsplit
 import msgspec
 
 from frontend.errors import SqlError
-from storage import keys
-from storage.messages import SLOTS_STORAGE_ID
+from storage.encoding import keys
+from storage.encoding.messages import SLOTS_STORAGE_ID
 from storage.view import View
 
 PLUGIN = "webhook"

@@ -15,7 +15,7 @@ from frontend.builtin.extensions import EXTENSIONS
 from frontend.builtin.installed import extension_function
 from frontend.keywords import quote_identifier
 from frontend.sql.parser.syntax import FunctionCall
-from storage.catalog import (
+from storage.catalog.objects import (
     AnyView,
     Catalog,
     Column,

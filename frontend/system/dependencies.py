@@ -25,7 +25,7 @@ from frontend.system.relations import (
     default_oid,
     rule_oid,
 )
-from storage.catalog import (
+from storage.catalog.objects import (
     BOOTSTRAP_ROLE_OID,
     Catalog,
     CompositeType,
@@ -43,7 +43,7 @@ from storage.catalog import (
     UserType,
     View,
 )
-from storage.type_forms import array_of, is_user_type
+from storage.catalog.type_oids import array_of, is_user_type
 
 _REGCLASS = re.compile(r"'((?:[^']|'')*)'::regclass")
 

@@ -37,7 +37,7 @@ from frontend.system.statistics import analyze_count, postgres_time
 from frontend.system.updatability import writable_columns
 from frontend.types.arrays import flatten
 from frontend.types.registry import format_type, is_known_type
-from storage.catalog import (
+from storage.catalog.objects import (
     READ_ALL_STATS_ROLE_OID,
     AnyView,
     Database,
@@ -52,8 +52,8 @@ from storage.catalog import (
     UserType,
     View,
 )
-from storage.records import Record, record_class
-from storage.type_forms import array_of
+from storage.catalog.type_oids import array_of
+from storage.encoding.records import Record, record_class
 
 # ── definitions ─────────────────────────────────────────────────────────────────────────────────────────────────────
 

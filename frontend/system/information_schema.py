@@ -25,7 +25,7 @@ from frontend.system.updatability import writable_columns
 from frontend.system.views import owner_name
 from frontend.types.facts import type_facts
 from frontend.types.registry import format_type, type_by_oid
-from storage.catalog import (
+from storage.catalog.objects import (
     Catalog,
     Column,
     Constraint,
@@ -39,7 +39,7 @@ from storage.catalog import (
     View,
     is_temporary,
 )
-from storage.type_forms import element_of
+from storage.catalog.type_oids import element_of
 
 SCHEMA = "information_schema"
 _RULES = {"a": "NO ACTION", "r": "RESTRICT", "c": "CASCADE", "n": "SET NULL", "d": "SET DEFAULT"}

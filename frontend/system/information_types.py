@@ -8,7 +8,7 @@ from frontend.context import Context
 from frontend.system.definitions import expression_text, schema_name, type_text
 from frontend.system.information_schema import SCHEMA, information_row, type_columns
 from frontend.system.registry import Row, rows_of
-from storage.catalog import CompositeType, Domain, Table, View
+from storage.catalog.objects import CompositeType, Domain, Table, View
 
 
 def _domains(context: Context) -> Iterator[tuple[str, Domain]]:

@@ -23,8 +23,8 @@ from frontend.system.relations import (
     OPERATOR_FAMILY_OID,
     extension_operator_classes,
 )
-from storage.bootstrap import bootstrap_catalog
-from storage.catalog import BOOTSTRAP_ROLE_OID, PG_CATALOG_OID, PUBLIC_OID, SYS_SCHEMA_OID
+from storage.catalog.bootstrap import bootstrap_catalog
+from storage.catalog.objects import BOOTSTRAP_ROLE_OID, PG_CATALOG_OID, PUBLIC_OID, SYS_SCHEMA_OID
 
 PROC_OID = 1255
 TYPE_OID = 1247

@@ -19,7 +19,7 @@ from frontend.system import registry
 from frontend.system.definitions import relation_text, type_text
 from frontend.types.identifiers import set_name_resolver
 from frontend.types.registry import format_type, is_known_type, type_by_name
-from storage.catalog import CompositeType, Relation, Role, Schema
+from storage.catalog.objects import CompositeType, Relation, Role, Schema
 
 
 def split_name(text: str) -> list[str]:

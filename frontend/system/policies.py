@@ -10,7 +10,7 @@ from frontend.system.definitions import expression_text, schema_name
 from frontend.system.registry import Row, rows_of
 from frontend.types import oids
 from frontend.types.registry import type_by_oid
-from storage.catalog import Policy, Table
+from storage.catalog.objects import Policy, Table
 
 COMMANDS = {"*": "ALL", "r": "SELECT", "a": "INSERT", "w": "UPDATE", "d": "DELETE"}
 

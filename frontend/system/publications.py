@@ -16,7 +16,7 @@ from frontend.sql.binder.table_expressions import BoundExpression, bind_expressi
 from frontend.system.definitions import expression_text, relation_text, schema_name
 from frontend.system.registry import Row, find_by_oid, rows_of
 from frontend.types.arrays import flatten
-from storage.catalog import (
+from storage.catalog.objects import (
     Catalog,
     Index,
     MaterializedView,

@@ -28,7 +28,7 @@ from frontend.safepoints import FOR_ALL
 from frontend.sql.plan.virtual_relations import Reading
 from frontend.system.visibility import RULES, Shown, shown_to
 from frontend.types.arrays import flatten
-from storage.catalog import (
+from storage.catalog.objects import (
     INFORMATION_SCHEMA_OID,
     PG_CATALOG_OID,
     SYS_SCHEMA_OID,
@@ -37,7 +37,7 @@ from storage.catalog import (
     CompositeType,
     Table,
 )
-from storage.catalog import Sequence as SequenceRecord
+from storage.catalog.objects import Sequence as SequenceRecord
 from storage.optimizations import ENABLED
 
 Row = tuple[Any, ...]

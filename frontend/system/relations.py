@@ -19,7 +19,7 @@ from frontend.system.definitions import acl_texts
 from frontend.system.registry import Objects, Row, VirtualRelation, rows_by_object, rows_of
 from frontend.types.casts import is_binary_coercible, is_preferred
 from frontend.types.registry import LIKE_BUILT_IN, is_known_type
-from storage.catalog import (
+from storage.catalog.objects import (
     BOOTSTRAP_ROLE_OID,
     SYS_SCHEMA_OID,
     AnyView,
@@ -44,10 +44,8 @@ from storage.catalog import (
     View,
     is_temporary,
 )
-from storage.catalog import (
-    Sequence as SequenceRecord,
-)
-from storage.type_forms import element_of, form_of, holds_labels
+from storage.catalog.objects import Sequence as SequenceRecord
+from storage.catalog.type_oids import element_of, form_of, holds_labels
 
 CLASS_OID = 1259
 CONSTRAINT_OID = 2606

@@ -8,7 +8,7 @@ from frontend.context import Context
 from frontend.system.registry import Row, rows_of
 from frontend.types.datetime import Interval
 from frontend.types.network import peer_address
-from storage.catalog import READ_ALL_STATS_ROLE_OID
+from storage.catalog.objects import READ_ALL_STATS_ROLE_OID
 
 
 @rows_of("pg_catalog", "pg_replication_slots", from_catalog=False)

@@ -11,7 +11,7 @@ from frontend.context import Context
 from frontend.system.definitions import acl_texts
 from frontend.system.registry import Row, rows_of
 from frontend.types.stored_moments import moment_of
-from storage.catalog import DATABASE_OID, Role
+from storage.catalog.objects import DATABASE_OID, Role
 
 HIDDEN_PASSWORD = "********"
 

@@ -15,7 +15,7 @@ from frontend.system.registry import Row, rows_of
 from frontend.types.datetime import Interval
 from frontend.types.network import peer_address
 from frontend.types.zones import abbreviations, zone_of_abbreviation
-from storage.catalog import READ_ALL_STATS_ROLE_OID
+from storage.catalog.objects import READ_ALL_STATS_ROLE_OID
 
 POSTGRES_EPOCH_US = 946_684_800_000_000
 

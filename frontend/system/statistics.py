@@ -23,7 +23,7 @@ from frontend.types import oids
 from frontend.types.arrays import AnyArray
 from frontend.types.floats import round_to_float4
 from frontend.types.registry import type_by_oid
-from storage.catalog import Index, Sequence, Table
+from storage.catalog.objects import Index, Sequence, Table
 
 _SHARED = (0, None)
 """What is in no database has a row of its own."""

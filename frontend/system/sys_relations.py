@@ -12,7 +12,7 @@ from frontend.system.registry import Row, batches_of, rows_of
 from frontend.system.relations import CLASS_OID
 from frontend.system.sessions import sees_session_of
 from frontend.types.datetime import UNIX_EPOCH_MICROSECONDS
-from storage.catalog import Table
+from storage.catalog.objects import Table
 
 
 @rows_of("sys", "settings", from_catalog=False)

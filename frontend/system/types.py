@@ -11,7 +11,7 @@ from frontend.context import Context
 from frontend.system.definitions import acl_texts
 from frontend.system.registry import Objects, Row, rows_by_object, rows_of
 from frontend.types.registry import LIKE_BUILT_IN
-from storage.catalog import (
+from storage.catalog.objects import (
     Catalog,
     CompositeType,
     Domain,
@@ -23,7 +23,7 @@ from storage.catalog import (
     UserType,
     View,
 )
-from storage.type_forms import array_of, form_of
+from storage.catalog.type_oids import array_of, form_of
 
 
 @cache

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError
-from storage.catalog import Table, View
+from storage.catalog.objects import Table, View
 
 if TYPE_CHECKING:
     from frontend.context import Context

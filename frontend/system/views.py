@@ -9,7 +9,7 @@ from frontend.keywords import quote_identifier
 from frontend.system import registry
 from frontend.system.definitions import index_definition, schema_name, view_definition
 from frontend.system.registry import Objects, Row, rows_by_object, rows_of
-from storage.catalog import Catalog, Index, MaterializedView, Sequence, Table, View
+from storage.catalog.objects import Catalog, Index, MaterializedView, Sequence, Table, View
 
 
 def owner_name(catalog: Catalog, oid: int) -> str:

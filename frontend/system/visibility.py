@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from storage.catalog import BOOTSTRAP_ROLE_OID, Schema, Sequence, Table, View
+from storage.catalog.objects import BOOTSTRAP_ROLE_OID, Schema, Sequence, Table, View
 
 if TYPE_CHECKING:
     from frontend.context import Context

@@ -8,7 +8,7 @@ from __future__ import annotations
 from frontend.context import Context
 from frontend.errors import SqlError
 from frontend.types.characters import NAME_LENGTH_MAX
-from storage.catalog import BOOTSTRAP_ROLE_OID, Role
+from storage.catalog.objects import BOOTSTRAP_ROLE_OID, Role
 
 _LETTERS = "arwdDxtXUCTcsA"
 _WHITESPACE = " \t\n\v\f\r"

@@ -30,7 +30,7 @@ from frontend.types.facts import TypeFact, type_facts
 from frontend.types.ranges import is_multirange, is_range
 from frontend.types.registry import sql_name, type_by_oid
 from frontend.types.user_types import checked_in_domain
-from storage.type_forms import form_of, holds_labels, is_user_type
+from storage.catalog.type_oids import form_of, holds_labels, is_user_type
 
 CastContext = Literal["implicit", "assignment", "explicit", "i", "a", "e"]
 _RANK = {"implicit": 0, "assignment": 1, "explicit": 2, "i": 0, "a": 1, "e": 2}

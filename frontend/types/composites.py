@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any
 
 from frontend.errors import SqlError
 from frontend.types.behaviour import TypeBehaviour, malformed_binary
-from storage.catalog import Column
-from storage.records import record_class
+from storage.catalog.objects import Column
+from storage.encoding.records import record_class
 
 if TYPE_CHECKING:
     from frontend.context import Context

@@ -21,7 +21,7 @@ import msgspec
 from frontend.errors import SqlError, unsupported
 from frontend.types import oids
 from frontend.types.facts import type_facts
-from storage import type_forms
+from storage.catalog import type_oids
 
 
 class Encoding(NamedTuple):
@@ -272,9 +272,9 @@ def binary_recoder(oid: int, convert: Convert) -> Convert | None:
         return convert
     if oid == oids.JSONB:
         return lambda data: data[:1] + convert(data[1:])
-    element = type_forms.element_of(oid)
-    if type_forms.is_user_type(oid) and not element:
-        return convert if type_forms.holds_labels(oid) else binary_recoder(type_forms.form_of(oid), convert)
+    element = type_oids.element_of(oid)
+    if type_oids.is_user_type(oid) and not element:
+        return convert if type_oids.holds_labels(oid) else binary_recoder(type_oids.form_of(oid), convert)
     fact = type_facts().get(oid)
     if (fact is None and not element) or oid == oids.RECORD:
         return lambda data: _recode_record(data, convert)

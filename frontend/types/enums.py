@@ -14,7 +14,7 @@ from frontend.context import Context
 from frontend.errors import SqlError
 from frontend.types.behaviour import Decoder, Encoder, TypeBehaviour
 from frontend.types.characters import decode_utf8
-from storage.catalog import EnumType
+from storage.catalog.objects import EnumType
 
 _DIGITS = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"  # in the order of their bytes
 _BASE = len(_DIGITS)

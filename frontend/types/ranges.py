@@ -29,8 +29,8 @@ from frontend.types.behaviour import TypeBehaviour, malformed_binary
 from frontend.types.datetime import DATE_END, DATE_INFINITY, DATE_NEGATIVE_INFINITY, date_out_of_range
 from frontend.types.decimals import numeric_key
 from frontend.types.floats import float_key
-from storage.rows import MULTIRANGE_RANGES, RANGE_SUBTYPES, Range
-from storage.type_forms import form_of
+from storage.catalog.type_oids import form_of
+from storage.encoding.rows import MULTIRANGE_RANGES, RANGE_SUBTYPES, Range
 
 Multirange = tuple[Range, ...]
 Cut = tuple[Any, ...]
@@ -244,7 +244,7 @@ RANGE_FORMS: dict[int, RangeType] = {
     oid: RangeType(oid, _MULTIRANGES[oid], subtype, _KEYS.get(subtype), _FOLLOWING.get(subtype))
     for oid, subtype in RANGE_SUBTYPES.items()
 }
-"""What ranges are kept as, by OID: the built-in types, and one more for those that users make (`storage/type_forms.py`)."""
+"""What ranges are kept as, by OID: the built-in types, and one more for those that users make (`storage/catalog/type_oids.py`)."""
 _MULTIRANGE_FORMS = {kind.multirange: kind for kind in RANGE_FORMS.values()}
 RANGE_TYPES = {oid: kind for oid, kind in RANGE_FORMS.items() if kind.subtype}
 """Built-in range types by OID."""

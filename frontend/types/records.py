@@ -1,6 +1,6 @@
 """Records (rows as values): tuples that know the types of their fields.
 
-A record's text and binary forms need the types of its fields, which a bare tuple does not tell. `storage.records.record_class` makes,
+A record's text and binary forms need the types of its fields, which a bare tuple does not tell. `storage.encoding.records.record_class` makes,
 once for each combination, a subclass of tuple that carries them; row constructors build values of it. A bare tuple is
 accepted too and read by the Python types of its items (an int prints as an integer).
 """
@@ -17,7 +17,7 @@ from frontend.context import Context
 from frontend.errors import SqlError, unsupported
 from frontend.types import oids
 from frontend.types.behaviour import TypeBehaviour
-from storage.records import Record
+from storage.encoding.records import Record
 
 _INFERRED: dict[type, int] = {
     bool: oids.BOOL,

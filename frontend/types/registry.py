@@ -41,8 +41,8 @@ from frontend.types.access_items import parse_access_item
 from frontend.types.behaviour import Decoder, Encoder, Input, Output, Receive, Send, TypeBehaviour
 from frontend.types.facts import TypeFact, type_facts, type_oids_by_name
 from frontend.types.user_types import row_reader, user_behaviour
-from storage import type_forms
-from storage.letters import lower_ascii
+from storage.catalog import type_oids
+from storage.encoding.ascii_case import lower_ascii
 
 
 @dataclass(frozen=True, slots=True)
@@ -150,10 +150,10 @@ _BEHAVIOURS: dict[int, TypeBehaviour] = {
     **bits.BEHAVIOURS,
     oids.ACLITEM: replace(characters.BEHAVIOURS[oids.CSTRING], input=parse_access_item, text_decoder=None),
 }
-_BEHAVIOURS[type_forms.CASELESS_TEXT] = replace(
+_BEHAVIOURS[type_oids.CASELESS_TEXT] = replace(
     characters.BEHAVIOURS[oids.TEXT], sort_key=lower_ascii, hash_key=lower_ascii
 )
-_BEHAVIOURS[type_forms.HSTORE] = hstore.BEHAVIOUR
+_BEHAVIOURS[type_oids.HSTORE] = hstore.BEHAVIOUR
 _PLAIN_BOUND = replace(characters.BEHAVIOURS[oids.TEXT], hash_key=ranges.plain_key)
 for _kind in ranges.RANGE_FORMS.values():
     _BEHAVIOURS[_kind.oid] = ranges.range_behaviour(_kind, _BEHAVIOURS.get(_kind.subtype, _PLAIN_BOUND))
@@ -161,14 +161,14 @@ for _kind in ranges.RANGE_FORMS.values():
 
 
 LIKE_BUILT_IN = {
-    type_forms.PLAIN_RANGE: 3906,
-    type_forms.PLAIN_RANGE + 1: 3907,
-    type_forms.PLAIN_MULTIRANGE: 4532,
-    type_forms.PLAIN_MULTIRANGE + 1: 6151,
-    type_forms.CASELESS_TEXT: oids.TEXT,
-    type_forms.CASELESS_TEXT + 1: 1009,
-    type_forms.HSTORE: oids.JSONB,
-    type_forms.HSTORE + 1: 3807,
+    type_oids.PLAIN_RANGE: 3906,
+    type_oids.PLAIN_RANGE + 1: 3907,
+    type_oids.PLAIN_MULTIRANGE: 4532,
+    type_oids.PLAIN_MULTIRANGE + 1: 6151,
+    type_oids.CASELESS_TEXT: oids.TEXT,
+    type_oids.CASELESS_TEXT + 1: 1009,
+    type_oids.HSTORE: oids.JSONB,
+    type_oids.HSTORE + 1: 3807,
 }
 """Forms that are no types of PostgreSQL's, and those whose facts they share."""
 _ARRAY_SUBSCRIPT_HANDLER = 6179  # pg_proc.oid
@@ -187,11 +187,11 @@ def type_by_oid(oid: int) -> TypeEntry:
     """
     fact = type_facts().get(oid)
     if fact is None:
-        if type_forms.is_user_type(oid):
-            built_in = type_forms.form_of(oid)
+        if type_oids.is_user_type(oid):
+            built_in = type_oids.form_of(oid)
             form = type_facts()[LIKE_BUILT_IN.get(built_in, built_in)]
-            form = form._replace(oid=oid, array=type_forms.array_of(oid))
-            if type_forms.holds_labels(oid):
+            form = form._replace(oid=oid, array=type_oids.array_of(oid))
+            if type_oids.holds_labels(oid):
                 form = form._replace(length=4, by_value=True, category="E", preferred=False, collation=0)
             return _entry(form, _behaviour_of(oid))
         if oid >= oids.FIRST_USER_OID:
@@ -206,11 +206,11 @@ def _behaviour_of(oid: int) -> TypeBehaviour:
     behaviour = _BEHAVIOURS.get(oid)
     if behaviour is not None:
         return behaviour
-    element = type_forms.element_of(oid)
+    element = type_oids.element_of(oid)
     if element:
         return arrays.array_behaviour(element, ",", _behaviour_of(element))
-    if type_forms.is_user_type(oid):
-        return user_behaviour(oid, _behaviour_of, _behaviour_of(type_forms.form_of(oid)))
+    if type_oids.is_user_type(oid):
+        return user_behaviour(oid, _behaviour_of, _behaviour_of(type_oids.form_of(oid)))
     if oid >= oids.FIRST_USER_OID:
         return _row_type_behaviour(oid)
     if oid == oids.RECORD:
@@ -249,7 +249,7 @@ def _row_type_behaviour(oid: int) -> TypeBehaviour:
 
 def is_supported(oid: int) -> bool:
     """Whether Boreal can hold values of the type."""
-    if oid in _BEHAVIOURS or oid == oids.RECORD or oid in arrays.VECTOR_ELEMENTS or type_forms.is_user_type(oid):
+    if oid in _BEHAVIOURS or oid == oids.RECORD or oid in arrays.VECTOR_ELEMENTS or type_oids.is_user_type(oid):
         return True
     element = type_facts()[oid].element if is_array(oid) else 0
     return element not in arrays.VECTOR_ELEMENTS and element != 0 and is_supported(element)
@@ -273,13 +273,13 @@ def is_array(oid: int) -> bool:
     """Whether a type is a true array (int2vector and oidvector are not, though they have elements)."""
     fact = type_facts().get(oid)
     if fact is None:
-        return type_forms.element_of(oid) != 0
+        return type_oids.element_of(oid) != 0
     return fact.subscript == _ARRAY_SUBSCRIPT_HANDLER and oid not in arrays.VECTOR_ELEMENTS
 
 
 def element_type(oid: int) -> int:
     """Of a true array its elements' type, else 0."""
-    return type_forms.element_of(oid) or (type_facts()[oid].element if oid in type_facts() and is_array(oid) else 0)
+    return type_oids.element_of(oid) or (type_facts()[oid].element if oid in type_facts() and is_array(oid) else 0)
 
 
 def sql_name(oid: int) -> str:
@@ -378,7 +378,7 @@ def _entry(fact: TypeFact, behaviour: TypeBehaviour) -> TypeEntry:
         by_value=fact.by_value,
         category=fact.category,
         preferred=fact.preferred,
-        element=(type_forms.element_of(fact.oid) or fact.element) if is_array(fact.oid) else 0,
+        element=(type_oids.element_of(fact.oid) or fact.element) if is_array(fact.oid) else 0,
         array=fact.array,
         delimiter=fact.delimiter,
         collatable=fact.collation != 0,

@@ -18,7 +18,7 @@ def moment_of(stored: str) -> int:
 
 
 class _StoredMoments:
-    """The part of a Context that moments in the catalog are read with; see `storage.catalog.Role.valid_until`."""
+    """The part of a Context that moments in the catalog are read with; see `storage.catalog.objects.Role.valid_until`."""
 
     date_style = ("ISO", "YMD")
     time_zone = "UTC"

@@ -1,9 +1,9 @@
 """Types that users make: the OID tells what values are kept as, the catalog of whoever asks tells the rest.
 
-    16 …1073  ──form_of──▶ text                          how values compare, hash and lie in rows (`storage/type_forms.py`)
+    16 …1073  ──form_of──▶ text                          how values compare, hash and lie in rows (`storage/catalog/type_oids.py`)
               ──context.catalog──▶ EnumType ──▶ labels   what they look like
 
-A new kind of type adds its record in `storage/catalog.py`, and how it reads and writes to `_behaviour`.
+A new kind of type adds its record in `storage/catalog/objects.py`, and how it reads and writes to `_behaviour`.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from frontend.types.characters import decode_utf8
 from frontend.types.composites import composite_behaviour
 from frontend.types.enums import enum_behaviour
 from frontend.types.ranges import RangeType, multirange_behaviour, range_behaviour, range_type_among
-from storage.catalog import (
+from storage.catalog.objects import (
     CatalogObject,
     CompositeType,
     Domain,
@@ -30,7 +30,7 @@ from storage.catalog import (
     UserRange,
     UserType,
 )
-from storage.type_forms import form_of
+from storage.catalog.type_oids import form_of
 
 if TYPE_CHECKING:
     from frontend.context import Context

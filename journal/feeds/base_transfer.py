@@ -5,7 +5,7 @@
       ─▶ all of it durable ─▶ the mark `received` ─▶ BaseReceived: the node starts again
     next start ─▶ the event log begins there ─▶ the rest comes by a feed, as ever
 
-What is in the files only the composition root knows (`storage.base`); a witness asks for none. Here they are bytes in a directory, which nobody
+What is in the files only the composition root knows (`storage.base_snapshot`); a witness asks for none. Here they are bytes in a directory, which nobody
 changes while it is lent. What has come is of no use before the mark is there, and is begun anew after a crash. The mark goes last, when everything is
 in its place (`deploy.following`), so that a crash in between repeats that.
 

@@ -25,9 +25,9 @@ from deploy.node import Node
 from journal.event import Outcome, Proposal, Verdict, WriteKind
 from loadtest.regions.join import FILLED_TABLE
 from loadtest.regions.measure import TABLES
-from storage.catalog import Table
-from storage.keys import KeyColumn, key_encoder, prefix
-from storage.rows import encode_row
+from storage.catalog.objects import Table
+from storage.encoding.keys import KeyColumn, key_encoder, prefix
+from storage.encoding.rows import encode_row
 
 UNDECIDED_MAX = 256
 ROUND_EVENTS = 20_000

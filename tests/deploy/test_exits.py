@@ -13,7 +13,7 @@ import pytest
 from deploy.exits import EXIT_FAILURE, EXIT_JOURNAL, EXIT_VIEW, exit_status
 from journal.errors import CorruptData, MemberRemoved, NodeFatal
 from journal.event import UnknownFormat
-from storage.versions import DamagedView
+from storage.encoding.versions import DamagedView
 
 
 def caused(error: BaseException, cause: BaseException) -> BaseException:

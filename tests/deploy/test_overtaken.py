@@ -9,7 +9,7 @@ import pytest
 
 from deploy.following import Overtaken
 from journal.event import Event
-from storage.versions import DamagedView
+from storage.encoding.versions import DamagedView
 
 
 def event(position: int, commit_ts: int, part: int = 0, more: bool = False) -> Event:

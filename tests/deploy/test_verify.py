@@ -21,9 +21,9 @@ from frontend.sql.ddl import integrity
 from frontend.sql.ddl.integrity import check_integrity
 from journal.event import NO_PROVENANCE, Event, Write, WriteKind
 from loadtest.target import foreign_environment
-from storage import keys
-from storage.catalog import Table
-from storage.rows import row_encoder, table_decoder
+from storage.catalog.objects import Table
+from storage.encoding import keys
+from storage.encoding.rows import row_encoder, table_decoder
 from storage.view import View
 from tests.deploy.kept import DIRECTORY, SMALL
 from tests.server import Server

@@ -15,8 +15,8 @@ from time import perf_counter
 from typing import Any
 
 from frontend.sql.compiler.writers import row_writer
-from storage.bootstrap import bootstrap_catalog
-from storage.catalog import PUBLIC_OID, Column, Index, KeyPart, Table
+from storage.catalog.bootstrap import bootstrap_catalog
+from storage.catalog.objects import PUBLIC_OID, Column, Index, KeyPart, Table
 from tests.frontend.sql.engine import Engine
 
 ROWS = 200_000

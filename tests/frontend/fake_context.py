@@ -8,8 +8,8 @@ from contextlib import contextmanager
 from typing import Any
 
 from frontend.rights import Principal
-from storage.bootstrap import bootstrap_catalog
-from storage.catalog import BOOTSTRAP_ROLE_OID, Catalog
+from storage.catalog.bootstrap import bootstrap_catalog
+from storage.catalog.objects import BOOTSTRAP_ROLE_OID, Catalog
 
 MICROSECONDS_NOW = 650_000_000_000_000  # 2020-08-06 …, any fixed moment will do
 

@@ -13,7 +13,7 @@ import pytest
 
 from frontend.offload.copies import Copies, Copy
 from frontend.offload.leaving import Left
-from storage.spilled import Overflow
+from storage.local.write_spill import Overflow
 
 
 @pytest.fixture

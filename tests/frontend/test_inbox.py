@@ -16,7 +16,7 @@ from frontend.errors import SqlError
 from frontend.gateway.notifications import Notification, Notifications
 from frontend.session import inbox
 from frontend.session.inbox import SessionInbox
-from storage.catalog import DATABASE_OID
+from storage.catalog.objects import DATABASE_OID
 
 
 class Connection:

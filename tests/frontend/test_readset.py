@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from frontend.isolation import readset
-from storage import keys
+from storage.encoding import keys
 
 INDEXES = [keys.prefix(storage_id, index_id) for storage_id in (20000, 20001) for index_id in (0, 1)]
 KEYS = st.builds(

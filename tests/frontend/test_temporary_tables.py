@@ -13,7 +13,7 @@ import psycopg
 import pytest
 from psycopg import errors
 
-from storage.catalog import FIRST_TEMPORARY_OID
+from storage.catalog.objects import FIRST_TEMPORARY_OID
 from tests.server import Server
 
 pytestmark = pytest.mark.xdist_group("temporary_tables")  # one node for all of them

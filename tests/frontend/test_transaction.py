@@ -34,9 +34,9 @@ from frontend.isolation.transaction import (
 )
 from frontend.isolation.visibility import StatementView
 from frontend.session.release import Release
-from storage.mvcc import VersionedStore
-from storage.spilled import MergedScan, Overflow, SpilledWrites, in_memory
-from storage.temporary import AnyScan
+from storage.local.temporary_tables import AnyScan
+from storage.local.write_spill import MergedScan, Overflow, SpilledWrites, in_memory
+from storage.mvcc.store import VersionedStore
 
 SNAPSHOT = 1000
 STORED = {b"k%02d" % number: b"old%d" % number for number in range(0, 40, 2)}

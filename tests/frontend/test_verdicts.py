@@ -14,8 +14,8 @@ from psycopg import errors
 from frontend.context import Context
 from frontend.isolation.verdicts import lost_key, verdict_error
 from journal.event import Outcome, Verdict
-from storage.bootstrap import bootstrap_catalog
-from storage.mvcc import VersionedStore
+from storage.catalog.bootstrap import bootstrap_catalog
+from storage.mvcc.store import VersionedStore
 from tests.frontend.fake_context import FakeContext
 from tests.server import Server
 

@@ -34,7 +34,7 @@ from journal.raft.transport import PeerTransport
 from journal.runtime.driver import Driver
 from journal.runtime.members import Members
 from journal.value_chunks import PIECE, Joiner
-from storage.mvcc import VersionedStore
+from storage.mvcc.store import VersionedStore
 from tests.simulation.run import SQL, Plan, run_seed
 
 CRASHES = Plan(fault_pause_seconds=0.1, faults=("crash", "crash_all", "slow_disk"))

@@ -8,8 +8,8 @@ from pathlib import Path
 from time import perf_counter
 
 from journal.event import Event
-from storage import keys
-from storage.rows import encode_row, row_decoder
+from storage.encoding import keys
+from storage.encoding.rows import encode_row, row_decoder
 from storage.view import View, replay
 
 ROWS = 200_000

@@ -19,10 +19,10 @@ from hypothesis import strategies as st
 
 from journal.errors import CorruptData
 from journal.event import Event, WriteKind
-from storage import keys
-from storage.catalog import PUBLIC_OID, Catalog, Column, Index, KeyPart, Table, encode_object
-from storage.mvcc import VersionedStore
-from storage.versions import inverted
+from storage.catalog.objects import PUBLIC_OID, Catalog, Column, Index, KeyPart, Table, encode_object
+from storage.encoding import keys
+from storage.encoding.versions import inverted
+from storage.mvcc.store import VersionedStore
 from storage.view import CATALOG_PREFIX, META_KEY, View, compare, replay
 
 PREFIX = keys.prefix(1000, 0)

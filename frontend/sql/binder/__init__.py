@@ -45,7 +45,7 @@ from frontend.sql.plan.virtual_relations import NoSystemRelations, SystemRelatio
 
 if TYPE_CHECKING:
     from frontend.context import Context
-    from storage.catalog import Catalog
+    from storage.catalog.objects import Catalog
 
 __all__ = [
     "BoundExpression",

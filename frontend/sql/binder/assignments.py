@@ -18,7 +18,7 @@ from frontend.sql.binder.write_targets import default_value
 from frontend.sql.parser import syntax
 from frontend.sql.plan import logical
 from frontend.types import oids
-from storage.catalog import Column, Table
+from storage.catalog.objects import Column, Table
 
 
 @dataclass(slots=True)

@@ -27,7 +27,7 @@ from frontend.sql.parser import syntax
 from frontend.sql.plan import logical
 from frontend.sql.plan.walk import free_columns
 from frontend.types import oids
-from storage.catalog import ExtensionType
+from storage.catalog.objects import ExtensionType
 
 ARGUMENTS_MAX = 100
 

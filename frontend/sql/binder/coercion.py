@@ -20,8 +20,8 @@ from frontend.sql.plan import logical
 from frontend.types import oids
 from frontend.types.casts import CastPath, find_cast
 from frontend.types.facts import type_facts
-from storage.catalog import Domain
-from storage.type_forms import element_of, is_user_type
+from storage.catalog.objects import Domain
+from storage.catalog.type_oids import element_of, is_user_type
 
 CoercionContext = Literal["i", "a", "e"]
 

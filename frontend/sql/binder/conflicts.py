@@ -16,7 +16,7 @@ from frontend.sql.executor.modifying import no_arbiter
 from frontend.sql.parser import syntax
 from frontend.sql.plan import logical
 from frontend.sql.plan.required_rights import RequiredRights
-from storage.catalog import Constraint, Table
+from storage.catalog.objects import Constraint, Table
 
 Promises = tuple[tuple[logical.Expression, logical.Expression], ...]
 """Pairs that must be equal when the statement runs: PostgreSQL infers the index then, when it knows the parameters."""

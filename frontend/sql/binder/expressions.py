@@ -30,7 +30,7 @@ from frontend.sql.plan import logical
 from frontend.types import oids
 from frontend.types.arrays import DIMENSIONS_MAX
 from frontend.types.integers import saturating_int
-from storage.type_forms import is_user_type
+from storage.catalog.type_oids import is_user_type
 
 Rule = Callable[[Query, Any], logical.Expression]
 RuleFunction = TypeVar("RuleFunction", bound=Rule)

@@ -32,8 +32,8 @@ from frontend.sql.plan import logical
 from frontend.sql.plan.required_rights import RequiredRights
 from frontend.sql.plan.virtual_relations import VirtualRelation
 from frontend.types import oids
-from storage.catalog import Column, Index, Table, View
-from storage.catalog import Sequence as SequenceRecord
+from storage.catalog.objects import Column, Index, Table, View
+from storage.catalog.objects import Sequence as SequenceRecord
 
 Bound = tuple[Source, list[NamespaceItem]]
 

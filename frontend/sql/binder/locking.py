@@ -15,7 +15,7 @@ from frontend.sql.binder.scopes import JoinSource, NamespaceItem, PlanSource, So
 from frontend.sql.binder.statement import Query, reference
 from frontend.sql.parser import syntax
 from frontend.sql.plan import logical, walk
-from storage.catalog import MaterializedView
+from storage.catalog.objects import MaterializedView
 
 Locks = tuple[logical.RowLock, ...]
 

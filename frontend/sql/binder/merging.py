@@ -26,7 +26,7 @@ from frontend.sql.binder.statement import Query, StatementBinding
 from frontend.sql.binder.write_targets import bind_write_target, find_target, new_row_ids
 from frontend.sql.parser import syntax
 from frontend.sql.plan import logical
-from storage.catalog import Table
+from storage.catalog.objects import Table
 
 if TYPE_CHECKING:
     from frontend.sql.plan.required_rights import RequiredRights

@@ -44,7 +44,7 @@ from frontend.sql.parser import syntax
 from frontend.sql.plan import logical
 from frontend.sql.plan.required_rights import RequiredRights
 from frontend.types import oids
-from storage.catalog import Column, Table, View
+from storage.catalog.objects import Column, Table, View
 
 Modification = syntax.Insert | syntax.Update | syntax.Delete
 

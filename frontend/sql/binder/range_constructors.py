@@ -14,7 +14,7 @@ from frontend.sql.binder.operations import call
 from frontend.sql.binder.statement import StatementBinding
 from frontend.sql.plan import logical
 from frontend.types import oids
-from storage.type_forms import is_user_type
+from storage.catalog.type_oids import is_user_type
 
 _RANGES = {2: "numrange(numeric,numeric)", 3: "numrange(numeric,numeric,text)"}
 _MULTIRANGES = ("nummultirange()", "nummultirange(_numrange)")

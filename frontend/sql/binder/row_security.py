@@ -26,7 +26,7 @@ from frontend.sql.binder.table_expressions import parse_stored, row_namespace
 from frontend.sql.binder.write_targets import by_number
 from frontend.sql.plan import logical
 from frontend.types import oids
-from storage.catalog import Policy, Table
+from storage.catalog.objects import Policy, Table
 
 if TYPE_CHECKING:
     from frontend.sql.binder.scopes import TableSource

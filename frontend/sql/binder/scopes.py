@@ -23,7 +23,7 @@ from frontend.types import oids
 
 if TYPE_CHECKING:
     from frontend.sql.plan.required_rights import RequiredRights
-    from storage.catalog import Column, Table
+    from storage.catalog.objects import Column, Table
 
 SYSTEM_COLUMNS: dict[str, tuple[int, int]] = {
     "ctid": (logical.CTID, oids.TID),

@@ -23,7 +23,7 @@ from frontend.sql.plan.required_rights import RequiredRights
 from frontend.sql.plan.virtual_relations import SystemRelations, VirtualRelation
 from frontend.sql.plan.walk import walk
 from frontend.types import oids
-from storage.catalog import is_temporary
+from storage.catalog.objects import is_temporary
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -31,8 +31,8 @@ if TYPE_CHECKING:
     from frontend.context import Context
     from frontend.sql.binder.scopes import NamespaceItem, Source
     from frontend.sql.parser import syntax
-    from storage.catalog import Catalog, Table, View
-    from storage.catalog import Sequence as SequenceRecord
+    from storage.catalog.objects import Catalog, Table, View
+    from storage.catalog.objects import Sequence as SequenceRecord
 
 NESTED_VIEWS_MAX = 64
 

@@ -27,7 +27,7 @@ from frontend.types.registry import is_array, is_known_type
 if TYPE_CHECKING:
     from frontend.context import Context
     from frontend.sql.plan.required_rights import RequiredRights
-    from storage.catalog import Catalog, Column, Table
+    from storage.catalog.objects import Catalog, Column, Table
 
 ExpressionKind = Literal[
     "DEFAULT", "CHECK", "GENERATED AS", "index expression", "index predicate", "USING", "PUBLICATION WHERE"

@@ -20,8 +20,8 @@ from frontend.types.facts import TypeFact, type_facts, type_oids_by_name
 from frontend.types.ranges import MULTIRANGE_TYPES, RANGE_TYPES, RangeType
 from frontend.types.registry import LIKE_BUILT_IN, format_type, type_by_oid
 from frontend.types.user_types import user_range
-from storage import type_forms
-from storage.catalog import (
+from storage.catalog import type_oids
+from storage.catalog.objects import (
     CompositeType,
     Domain,
     EnumType,
@@ -36,7 +36,7 @@ from storage.catalog import (
 
 if TYPE_CHECKING:
     from frontend.context import Context
-    from storage.catalog import Catalog, Column
+    from storage.catalog.objects import Catalog, Column
 
 POLYMORPHIC = frozenset(
     {
@@ -106,15 +106,15 @@ class Types:
                 kind="c",
                 category="C",
                 relation=record.relation,
-                array=type_forms.array_of(record.oid),
+                array=type_oids.array_of(record.oid),
             )
         if isinstance(record, UserRange | UserMultirange):
             like = type_facts()[3906 if isinstance(record, UserRange) else 4532]
-            return like._replace(oid=record.oid, name=record.name, array=type_forms.array_of(record.oid))
+            return like._replace(oid=record.oid, name=record.name, array=type_oids.array_of(record.oid))
         if isinstance(record, ExtensionType):
-            like = type_facts()[LIKE_BUILT_IN[type_forms.form_of(record.oid)]]
+            like = type_facts()[LIKE_BUILT_IN[type_oids.form_of(record.oid)]]
             return like._replace(
-                oid=record.oid, name=record.name, preferred=False, array=type_forms.array_of(record.oid)
+                oid=record.oid, name=record.name, preferred=False, array=type_oids.array_of(record.oid)
             )
         base = self.fact(record.type)
         return base._replace(
@@ -123,14 +123,14 @@ class Types:
             kind="d",
             preferred=False,
             element=0,
-            array=type_forms.array_of(record.oid),
+            array=type_oids.array_of(record.oid),
             collation=record.collation,
             has_modifier=False,
         )
 
     def base(self, oid: int, typmod: int = -1) -> tuple[int, int]:
         """(type, typmod) of what a domain is over in the end; any other type as it is."""
-        while type_forms.is_user_type(oid):
+        while type_oids.is_user_type(oid):
             record = self._catalog.user_type(oid)
             if not isinstance(record, Domain) or record.oid != oid:
                 break
@@ -140,7 +140,7 @@ class Types:
     def default_of(self, column: Column) -> str | None:
         """The text of what a column gets by default: its own, or its domain's."""
         oid, default = column.type, column.default
-        while default is None and type_forms.is_user_type(oid):
+        while default is None and type_oids.is_user_type(oid):
             record = self._catalog.user_type(oid)
             if not isinstance(record, Domain) or record.oid != oid:
                 break
@@ -149,7 +149,7 @@ class Types:
 
     def plain(self, oid: int) -> int:
         """The type whose functions and operators a value has: a domain's base, the array type over it for an array of domains."""
-        element = type_forms.element_of(oid)
+        element = type_oids.element_of(oid)
         if not element:
             return self.base(oid)[0]
         base = self.base(element)[0]
@@ -209,7 +209,7 @@ class Types:
     def stored_fields(self, oid: int) -> tuple[Field, ...]:
         """`Column.fields` for a column of this type."""
         oid = self.base(oid)[0]
-        record = self._catalog.user_type(self.base(type_forms.element_of(oid) or oid)[0])
+        record = self._catalog.user_type(self.base(type_oids.element_of(oid) or oid)[0])
         return stored_fields(record.attributes) if isinstance(record, CompositeType) else ()
 
     def shape_of(
@@ -320,7 +320,7 @@ class Types:
         typmod = self.modifier(oid, node)
         if node.dimensions:
             array = self.array(oid)
-            if self.element(oid) and type_forms.is_user_type(oid) and not array:
+            if self.element(oid) and type_oids.is_user_type(oid) and not array:
                 raise unsupported("an array of a domain over an array", position=node.position or None)
             if self.element(oid) and self.fact(oid).length == -1:
                 array = oid  # an array of arrays is the same type
@@ -386,7 +386,7 @@ def _enum_fact(record: EnumType) -> TypeFact:
         relation=0,
         subscript=0,
         element=0,
-        array=type_forms.array_of(record.oid),
+        array=type_oids.array_of(record.oid),
         collation=0,
         has_modifier=False,
     )
@@ -394,7 +394,7 @@ def _enum_fact(record: EnumType) -> TypeFact:
 
 def _array_fact(record: UserType) -> TypeFact:
     array = type_facts()[oids.TEXTARRAY]
-    oid = type_forms.array_of(record.oid)
+    oid = type_oids.array_of(record.oid)
     collation = record.collation if isinstance(record, Domain) else 0
     return array._replace(oid=oid, name="_" + record.name, element=record.oid, collation=collation, has_modifier=False)
 

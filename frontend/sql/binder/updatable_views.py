@@ -22,7 +22,7 @@ from frontend.sql.binder.targets import bind_targets
 from frontend.sql.parser import syntax
 from frontend.sql.plan import logical
 from frontend.sql.plan.required_rights import RequiredRights
-from storage.catalog import Table, View
+from storage.catalog.objects import Table, View
 
 MakeItem = Callable[[Table, str, RequiredRights], NamespaceItem]
 _VERBS = {"INSERT": "insert into", "UPDATE": "update", "DELETE": "delete from"}

@@ -18,8 +18,8 @@ from frontend.sql.binder.table_expressions import assign, bind_in_row, parse_sto
 from frontend.sql.parser import syntax
 from frontend.sql.plan import logical
 from frontend.types import oids
-from storage.catalog import Column, Constraint, Index, KeyPart, MaterializedView, Sequence, Table, View
-from storage.type_forms import is_user_type
+from storage.catalog.objects import Column, Constraint, Index, KeyPart, MaterializedView, Sequence, Table, View
+from storage.catalog.type_oids import is_user_type
 
 
 def find_target(binding: StatementBinding, node: syntax.RelationName) -> tuple[Table | View, str]:

@@ -32,9 +32,9 @@ from frontend.sql.plan.equivalence import has_hash
 from frontend.types import oids
 from frontend.types.jsondata import is_document
 from frontend.types.registry import hash_key, sort_key, type_by_oid
+from storage.catalog.type_oids import form_of
+from storage.encoding.records import record_class
 from storage.optimizations import ENABLED
-from storage.records import record_class
-from storage.type_forms import form_of
 
 if TYPE_CHECKING:
     from frontend.sql.compiler.plan import PlanCompiler

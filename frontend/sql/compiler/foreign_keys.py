@@ -24,10 +24,10 @@ from frontend.sql.executor.action_text import action_context
 from frontend.sql.plan import logical
 from frontend.sql.plan.value_identity import identity
 from frontend.types import oids
-from storage.catalog import Catalog, Constraint, Index, Table
-from storage.keys import KeyColumn, column_encoder, prefix, successor
-from storage.rows import table_decoder
-from storage.type_forms import is_user_type
+from storage.catalog.objects import Catalog, Constraint, Index, Table
+from storage.catalog.type_oids import is_user_type
+from storage.encoding.keys import KeyColumn, column_encoder, prefix, successor
+from storage.encoding.rows import table_decoder
 
 if TYPE_CHECKING:
     from frontend.context import Context

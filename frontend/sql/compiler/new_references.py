@@ -18,7 +18,7 @@ from frontend.sql.compiler import foreign_keys
 from frontend.sql.compiler.foreign_keys import CHUNK, EMPTY, Row, Yields
 from frontend.sql.executor.key_types import is_alike
 from frontend.types import oids
-from storage.catalog import Constraint, Table
+from storage.catalog.objects import Constraint, Table
 from storage.optimizations import ENABLED
 
 if TYPE_CHECKING:

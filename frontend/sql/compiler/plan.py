@@ -167,7 +167,7 @@ _MADE_LARGE = (str, bytes, list)
 
 
 def _end_batch_after_large(function: Function, columns: tuple[logical.Column, ...], scope: Scope) -> None:
-    """Stored values come in chunks that are small already (`storage.scans.Scan`); computed ones may be of any size."""
+    """Stored values come in chunks that are small already (`storage.mvcc.scans.Scan`); computed ones may be of any size."""
     kinds = function.module.bind(_MADE_LARGE, "large")
     large = [
         f"(type(made := out[-1][{place}]) in {kinds} and len(made) > {LARGE_LENGTH})"

@@ -18,7 +18,7 @@ from frontend.sql.plan import logical, walk
 from frontend.sql.plan.physical import OneTimeFilter, VirtualPath
 from frontend.sql.plan.virtual_relations import Condition, Reading
 from frontend.types.registry import hash_key
-from storage.records import record_class
+from storage.encoding.records import record_class
 
 _ROW_LOCKS = {
     "key share": claims.KEY_SHARE,

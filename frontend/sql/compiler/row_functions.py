@@ -1,6 +1,6 @@
 """Functions of one row, made of expressions over it: what rewrites and validates tables, and the row filters of publications.
 
-A row is a list by attribute number - 1, as `storage.rows.row_decoder` gives it.
+A row is a list by attribute number - 1, as `storage.encoding.rows.row_decoder` gives it.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from frontend.sql.plan import logical
 if TYPE_CHECKING:
     from frontend.context import Context
     from frontend.sql.executor.state import ExecutionState
-    from storage.catalog import Table
+    from storage.catalog.objects import Table
 
 Row = Sequence[Any]
 

@@ -19,10 +19,10 @@ from frontend.sql.plan import logical
 from frontend.sql.plan.physical import AccessPath, Bound, Conversion
 from frontend.types import oids
 from frontend.types.registry import hash_key
-from storage.keys import column_encoder, prefix, successor
+from storage.catalog.type_oids import form_of
+from storage.encoding.keys import column_encoder, prefix, successor
+from storage.encoding.rows import decode_stored, restorer, table_decoder, values_added_later
 from storage.optimizations import ENABLED
-from storage.rows import decode_stored, restorer, table_decoder, values_added_later
-from storage.type_forms import form_of
 
 CHUNK = 256
 INDEX_CHUNK = 128

@@ -49,10 +49,10 @@ from frontend.sql.executor import ranges
 from frontend.sql.executor.inverted import entry_maker, index_classes
 from frontend.sql.plan import logical
 from frontend.types.registry import type_by_oid
-from storage.catalog import Index, Table
-from storage.keys import KeyColumn, column_encoder, prefix, successor
+from storage.catalog.objects import Index, Table
+from storage.encoding.keys import KeyColumn, column_encoder, prefix, successor
+from storage.encoding.rows import heads_decoder, row_encoder, table_decoder
 from storage.optimizations import ENABLED
-from storage.rows import heads_decoder, row_encoder, table_decoder
 
 if TYPE_CHECKING:
     from frontend.context import Context

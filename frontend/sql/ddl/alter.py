@@ -18,7 +18,7 @@ from frontend.sql.ddl import alter_columns, constraints, names, physical, polici
 from frontend.sql.ddl.dependencies import Doomed, Removal
 from frontend.sql.ddl.environment import at_once
 from frontend.sql.ddl.options import INDEX_OPTIONS, TABLE_OPTIONS, VIEW_OPTIONS, checked_options
-from storage.catalog import CatalogObject, Index, MaterializedView, Relation, Sequence, Table, View
+from storage.catalog.objects import CatalogObject, Index, MaterializedView, Relation, Sequence, Table, View
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment, Steps, Work

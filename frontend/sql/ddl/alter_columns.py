@@ -31,9 +31,9 @@ from frontend.sql.ddl.sequence_definitions import altered
 from frontend.sql.parser import syntax, syntax_commands
 from frontend.system.publications import identity_index, needed_columns
 from frontend.types import oids
-from storage.catalog import AnyView, Column, Constraint, Index, Sequence, Table, View
-from storage.rows import encode_value
-from storage.type_forms import is_user_type
+from storage.catalog.objects import AnyView, Column, Constraint, Index, Sequence, Table, View
+from storage.catalog.type_oids import is_user_type
+from storage.encoding.rows import encode_value
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment, Work

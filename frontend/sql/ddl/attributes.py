@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from frontend.sql.binder.types import Types
-from storage.catalog import Column, CompositeType, Table
+from storage.catalog.objects import Column, CompositeType, Table
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment

@@ -25,8 +25,8 @@ from frontend.sql.plan.walk import walk as walk_bound
 from frontend.system.definitions import parenthesised
 from frontend.types import oids
 from frontend.types.registry import is_known_type, type_by_oid
-from storage.catalog import Catalog, Relation
-from storage.type_forms import element_of, is_user_type
+from storage.catalog.objects import Catalog, Relation
+from storage.catalog.type_oids import element_of, is_user_type
 
 _SPECIAL_FUNCTIONS = frozenset(
     {"extract", "overlay", "position", "substring", "btrim", "ltrim", "rtrim", "normalize", "is_normalized", "timezone"}

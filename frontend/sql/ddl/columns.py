@@ -22,8 +22,8 @@ from frontend.system.relations import layout_of
 from frontend.types import oids
 from frontend.types.facts import type_facts
 from frontend.types.registry import is_supported
-from storage.catalog import Column, Sequence, Table
-from storage.type_forms import is_user_type
+from storage.catalog.objects import Column, Sequence, Table
+from storage.catalog.type_oids import is_user_type
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment

@@ -11,7 +11,7 @@ from frontend.memberships import is_admin_of, is_superuser
 from frontend.rights import not_owner
 from frontend.sql.ddl import composites, domains, extensions, names, policies, publications, user_types
 from frontend.sql.ddl.environment import at_once
-from storage.catalog import Relation, Role, Table, View
+from storage.catalog.objects import Relation, Role, Table, View
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment

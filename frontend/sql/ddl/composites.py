@@ -22,13 +22,13 @@ from frontend.sql.ddl.stored_texts import with_texts
 from frontend.sql.ddl.user_types import require_free_name, require_type
 from frontend.sql.deparse.stored_text import parse_view, parsed_expression, walk
 from frontend.sql.parser import syntax
-from storage import type_forms
-from storage.catalog import Column, CompositeType, Domain, Table, UserMultirange, UserRange
+from storage.catalog import type_oids
+from storage.catalog.objects import Column, CompositeType, Domain, Table, UserMultirange, UserRange
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
     from frontend.sql.parser import syntax_commands, syntax_types
-    from storage.catalog import Catalog
+    from storage.catalog.objects import Catalog
 
 
 @at_once
@@ -48,7 +48,7 @@ def create_composite(environment: DdlEnvironment, node: syntax_types.CreateCompo
     owner = names.current_role_oid(environment)
     draft.put(
         CompositeType(
-            oid=draft.new_type_oid(type_forms.RECORD),
+            oid=draft.new_type_oid(type_oids.RECORD),
             name=name.name,
             schema=schema.oid,
             owner=owner,

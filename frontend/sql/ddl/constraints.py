@@ -19,7 +19,7 @@ from frontend.sql.binder.types import Types
 from frontend.sql.ddl import expressions, indexes, names, rewrite
 from frontend.sql.ddl.options import INDEX_OPTIONS, checked_options
 from frontend.types import oids
-from storage.catalog import Column, Constraint, Index, MaterializedView, Schema, Table, is_temporary
+from storage.catalog.objects import Column, Constraint, Index, MaterializedView, Schema, Table, is_temporary
 from storage.optimizations import ENABLED
 
 if TYPE_CHECKING:

@@ -15,8 +15,8 @@ import msgspec
 from frontend.isolation.transaction import ENTRY_PUT, INSERT
 from frontend.sql.ddl.sequences import state_row
 from frontend.sql.planner.statistics import statistics_key
-from storage import keys, type_forms
-from storage.catalog import (
+from storage.catalog import type_oids
+from storage.catalog.objects import (
     FIRST_USER_OID,
     Catalog,
     CatalogObject,
@@ -29,6 +29,7 @@ from storage.catalog import (
     Sequence,
     Table,
 )
+from storage.encoding import keys
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.draft import CatalogDraft
@@ -94,14 +95,14 @@ def _new_numbers(draft: CatalogDraft, items: list[Any]) -> dict[int, int]:
     """A new OID for each that occurs in these records, in the same order."""
     found = {oid for item in items for oid in _oids(item, is_oid=False)}
     found |= {item.oid for item in items if isinstance(item, Schema)}  # `public` has a small one in the first databases
-    numbers = {oid: draft.new_oid() for oid in sorted(found) if not type_forms.is_user_type(oid)}
-    types = {type_forms.element_of(oid) or oid for oid in found if type_forms.is_user_type(oid)}
-    for oid in sorted(types, key=type_forms.number_of):
-        if not type_forms.number_of(oid):
+    numbers = {oid: draft.new_oid() for oid in sorted(found) if not type_oids.is_user_type(oid)}
+    types = {type_oids.element_of(oid) or oid for oid in found if type_oids.is_user_type(oid)}
+    for oid in sorted(types, key=type_oids.number_of):
+        if not type_oids.number_of(oid):
             continue  # an extension's, which is the same in every database
         numbers[oid] = draft.new_type_oid(oid)
-        if (array := type_forms.array_of(oid)) != 0:
-            numbers[array] = type_forms.array_of(numbers[oid])
+        if (array := type_oids.array_of(oid)) != 0:
+            numbers[array] = type_oids.array_of(numbers[oid])
     return numbers
 
 

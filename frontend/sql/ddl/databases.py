@@ -1,6 +1,6 @@
 """CREATE, ALTER and DROP DATABASE.
 
-A database is a record, and whatever names it (`storage.catalogs`). So these statements are transactions like any other, and what they make or remove is there
+A database is a record, and whatever names it (`storage.catalog.databases`). So these statements are transactions like any other, and what they make or remove is there
 or gone for everybody at once. As in PostgreSQL they stand alone, outside of blocks.
 
 Nobody may be connected to a database that is dropped, renamed or copied. Of this node's sessions that is known; of other nodes it is known a second or two later in
@@ -24,7 +24,7 @@ from frontend.sql.ddl.setting_values import changed_settings
 from frontend.sql.ddl.utility_options import boolean_option
 from frontend.sql.executor.state import Sleep
 from frontend.types.encodings import find_encoding
-from storage.catalog import DATABASE_OID, Database, Role
+from storage.catalog.objects import DATABASE_OID, Database, Role
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment, Steps

@@ -15,7 +15,7 @@ from frontend.errors import SqlError
 from frontend.rights import Principal
 from frontend.sql.ddl import names, privileges
 from frontend.sql.ddl.environment import at_once
-from storage.catalog import Catalog, DefaultAcl
+from storage.catalog.objects import Catalog, DefaultAcl
 
 if TYPE_CHECKING:
     from typing import Literal

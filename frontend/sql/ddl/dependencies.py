@@ -32,7 +32,7 @@ from frontend.sql.deparse.stored_text import parse_view, parsed_expression, walk
 from frontend.sql.parser import syntax
 from frontend.system.publications import needed_columns
 from frontend.system.relations import default_operator_class, operator_class_name
-from storage.catalog import (
+from storage.catalog.objects import (
     AnyView,
     Catalog,
     Column,

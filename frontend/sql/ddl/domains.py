@@ -22,8 +22,8 @@ from frontend.sql.ddl.default_privileges import first_acl
 from frontend.sql.ddl.user_types import require_free_name, require_type
 from frontend.system import registry
 from frontend.types.user_types import checked_in_domain
-from storage import type_forms
-from storage.catalog import Column, Constraint, Domain, Field, Table, UserMultirange, UserRange
+from storage.catalog import type_oids
+from storage.catalog.objects import Column, Constraint, Domain, Field, Table, UserMultirange, UserRange
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment, Steps, Work
@@ -60,7 +60,7 @@ def create_domain(environment: DdlEnvironment, node: syntax_types.CreateDomain) 
         collation=resolve_collation(name.name, base, node.collation, types),
     )
     draft.put(domain)
-    draft.rely_on(schema.oid, type_forms.element_of(base) or base)
+    draft.rely_on(schema.oid, type_oids.element_of(base) or base)
     draft.put(_with_constraints(environment, domain, node.constraints))
     return "CREATE DOMAIN"
 
@@ -203,7 +203,7 @@ def _columns_of(environment: DdlEnvironment, domain: Domain) -> Iterator[tuple[T
         return any(found.oid == domain.oid for found in domains_of(catalog, oid))
 
     def has_inside(column: Column | Field) -> bool:
-        element = type_forms.element_of(column.type)
+        element = type_oids.element_of(column.type)
         form = catalog.user_type(element or column.type)
         if isinstance(form, UserMultirange):
             form = catalog.user_type(form.range)

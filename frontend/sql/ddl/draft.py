@@ -8,11 +8,11 @@ need nothing of their own. These kinds of key are written, all in the reserved s
 
 | index | key | value | what it is for |
 | --- | --- | --- | --- |
-| 0 | OID | the record (`storage.catalog.encode_object`), empty when dropped | the catalog itself; two DDL transactions on one object conflict (first committer wins) |
+| 0 | OID | the record (`storage.catalog.objects.encode_object`), empty when dropped | the catalog itself; two DDL transactions on one object conflict (first committer wins) |
 | 1 | namespace OID, name | OID | two concurrent `CREATE TABLE x` conflict although their OIDs differ |
 | 2 | storage id | OID of the table | a storage id is never given out twice, also not after a DROP, since rows of the dropped table stay readable by older snapshots |
 | 3 | OID | – | an OID is never given out twice, to whatever kind of object: statistics, settings and open transactions may still know the former one |
-| 4 | number | OID | the same for the numbers that types' OIDs are made of (`storage/type_forms.py`) |
+| 4 | number | OID | the same for the numbers that types' OIDs are made of (`storage/catalog/type_oids.py`) |
 | 5 | database OID, kind, name | OID | as 1, for schemas, publications and extensions of other databases than `postgres` |
 
 What an object merely needs (its schema, a referenced table) is locked FOR KEY SHARE, so that dropping it concurrently
@@ -50,8 +50,8 @@ from frontend.isolation.transaction import (
     UPDATE,
     Transaction,
 )
-from storage import keys, type_forms
-from storage.catalog import (
+from storage.catalog import type_oids
+from storage.catalog.objects import (
     CATALOG_STORAGE_ID,
     DATABASE_OID,
     FIRST_TEMPORARY_OID,
@@ -71,6 +71,7 @@ from storage.catalog import (
     encode_object,
     is_temporary,
 )
+from storage.encoding import keys
 
 STRIDE = 16
 """Distance between two identifiers of one node; up to this many nodes run DDL without ever choosing the same one."""
@@ -185,8 +186,8 @@ class IdentifierAllocator:
     def type_number(self, transaction: Transaction) -> int:
         """A number that no type has or had. All nodes draw from the same ones: there are but four million, and CREATE TYPE is rare."""
         self._last_type = max(self._last_type, _newest(transaction, _TYPE_PREFIX)) + 1
-        if self._last_type > type_forms.NUMBER_MAX:
-            raise SqlError("54000", f"a database can have {type_forms.NUMBER_MAX} types in all its life")
+        if self._last_type > type_oids.NUMBER_MAX:
+            raise SqlError("54000", f"a database can have {type_oids.NUMBER_MAX} types in all its life")
         return self._last_type
 
     def temporary_oid(self, catalog: Catalog) -> int:
@@ -308,7 +309,7 @@ class CatalogDraft:
     def new_type_oid(self, kept_as: int) -> int:
         """An OID for a new type with values like those of `kept_as`."""
         number = self._allocator.type_number(self._transaction)
-        oid = type_forms.type_oid(kept_as, number)
+        oid = type_oids.type_oid(kept_as, number)
         self._transaction.put(_TYPE_PREFIX + _U32.pack(number), _U32.pack(oid), UNIQUE_PUT)
         return oid
 

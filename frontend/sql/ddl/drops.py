@@ -11,7 +11,7 @@ from frontend.sql.ddl.dependencies import Doomed, Removal
 from frontend.sql.ddl.environment import at_once
 from frontend.sql.ddl.sequence_definitions import is_identity
 from frontend.system import registry
-from storage.catalog import Index, Relation, Sequence, Table
+from storage.catalog.objects import Index, Relation, Sequence, Table
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment

@@ -21,8 +21,8 @@ if TYPE_CHECKING:
     from frontend.sql.ddl.draft import CatalogDraft
     from frontend.sql.parser import syntax
     from frontend.sql.plan import logical
-    from storage.catalogs import Catalogs
-    from storage.jobs import Job
+    from storage.catalog.databases import Catalogs
+    from storage.mvcc.index_jobs import Job
 
 Batch = list[tuple[Any, ...]]
 Steps = Generator[Batch | Sleep, None, str]

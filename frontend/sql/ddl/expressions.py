@@ -31,7 +31,7 @@ from frontend.sql.plan import logical
 from frontend.sql.plan.walk import walk
 from frontend.system import registry
 from frontend.types import oids
-from storage.catalog import Column, Table
+from storage.catalog.objects import Column, Table
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment

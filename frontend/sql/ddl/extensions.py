@@ -20,7 +20,7 @@ from frontend.sql.ddl.environment import at_once
 from frontend.sql.parser import syntax, syntax_commands
 from frontend.sql.parser.statements import parse
 from frontend.system.initial import PLPGSQL
-from storage.catalog import Extension, ExtensionType
+from storage.catalog.objects import Extension, ExtensionType
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import Batch, DdlEnvironment, Steps

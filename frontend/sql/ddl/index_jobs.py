@@ -23,11 +23,11 @@ import msgspec
 
 from frontend.isolation.transaction import DELETE, INSERT, KEY_UPDATE
 from frontend.sql.ddl import names
-from storage.jobs import Job, encode_job, job_key
+from storage.mvcc.index_jobs import Job, encode_job, job_key
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
-    from storage.catalog import Index, Table
+    from storage.catalog.objects import Index, Table
 
 
 def submit(environment: DdlEnvironment, table: Table, index: Index, command: str) -> None:

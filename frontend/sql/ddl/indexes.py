@@ -21,8 +21,8 @@ from frontend.sql.parser import syntax
 from frontend.system.relations import ACCESS_METHODS, default_operator_class
 from frontend.types import oids
 from frontend.types.casts import is_binary_coercible
-from storage import keys
-from storage.catalog import Index, IndexMethod, KeyPart, Table, is_temporary
+from storage.catalog.objects import Index, IndexMethod, KeyPart, Table, is_temporary
+from storage.encoding import keys
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence

@@ -31,9 +31,9 @@ from frontend.sql.ddl import expressions
 from frontend.sql.ddl.rewrite import Row, entries_maker, index_key_text
 from frontend.sql.executor.key_types import in_parent_types, types_of
 from frontend.types import oids
-from storage import keys
-from storage.catalog import Catalog, Column, Constraint, Index, Table
-from storage.rows import table_decoder
+from storage.catalog.objects import Catalog, Column, Constraint, Index, Table
+from storage.encoding import keys
+from storage.encoding.rows import table_decoder
 from storage.view import View
 
 if TYPE_CHECKING:

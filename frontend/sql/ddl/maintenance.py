@@ -16,8 +16,8 @@ from frontend.sql.ddl.utility_options import boolean_option
 from frontend.sql.planner.analysis import Sampler
 from frontend.sql.planner.statistics import record
 from frontend.system import registry
-from storage import keys
-from storage.catalog import Index, Sequence, Table, View
+from storage.catalog.objects import Index, Sequence, Table, View
+from storage.encoding import keys
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment, Steps, Work

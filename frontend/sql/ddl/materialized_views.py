@@ -21,7 +21,7 @@ from frontend.sql.ddl.options import TABLE_OPTIONS, checked_options
 from frontend.sql.ddl.rewrite import RowSink, while_rewriting
 from frontend.sql.ddl.tables import query_columns
 from frontend.sql.deparse.stored_text import parse_view
-from storage.catalog import MaterializedView, Table, is_temporary
+from storage.catalog.objects import MaterializedView, Table, is_temporary
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import Batch, DdlEnvironment, Steps

@@ -13,7 +13,7 @@ from frontend.keywords import quote_identifier
 from frontend.memberships import can_set_role
 from frontend.parameters.settings import split_identifiers
 from frontend.system import registry
-from storage.catalog import (
+from storage.catalog.objects import (
     FIRST_TEMPORARY_OID,
     CatalogObject,
     Column,

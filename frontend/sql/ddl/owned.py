@@ -13,7 +13,7 @@ from frontend.sql.ddl import names
 from frontend.sql.ddl.dependencies import Doomed, Removal, describe_relation
 from frontend.sql.ddl.environment import at_once
 from frontend.sql.ddl.publications import give_to
-from storage.catalog import (
+from storage.catalog.objects import (
     BOOTSTRAP_ROLE_OID,
     CatalogObject,
     Database,

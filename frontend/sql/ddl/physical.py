@@ -16,7 +16,7 @@ from frontend.sql.ddl.alter_columns import with_column
 from frontend.sql.ddl.columns import stored_as
 from frontend.sql.ddl.environment import at_once
 from frontend.sql.ddl.options import COLUMN_OPTIONS, checked_options
-from storage.catalog import Index, Sequence, Table, is_temporary
+from storage.catalog.objects import Index, Sequence, Table, is_temporary
 
 if TYPE_CHECKING:
     from collections.abc import Callable

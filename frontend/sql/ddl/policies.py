@@ -31,7 +31,7 @@ from frontend.sql.parser import syntax, syntax_commands
 from frontend.sql.plan import logical
 from frontend.sql.plan.walk import walk as walk_bound
 from frontend.system import registry
-from storage.catalog import Policy, Table
+from storage.catalog.objects import Policy, Table
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
@@ -40,7 +40,7 @@ PUBLIC = 0
 
 
 class _Condition(NamedTuple):
-    """A USING or WITH CHECK as it is stored; `relations` and `column_uses` as in `storage.catalog.Policy`."""
+    """A USING or WITH CHECK as it is stored; `relations` and `column_uses` as in `storage.catalog.objects.Policy`."""
 
     text: str | None = None
     relations: frozenset[int] = frozenset()

@@ -34,7 +34,7 @@ from frontend.sql.ddl import names
 from frontend.sql.ddl.databases import find_database
 from frontend.sql.ddl.environment import at_once
 from frontend.system import registry
-from storage.catalog import BuiltinAcl, Domain, Index, Schema, Sequence, Table, UserType, View
+from storage.catalog.objects import BuiltinAcl, Domain, Index, Schema, Sequence, Table, UserType, View
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment

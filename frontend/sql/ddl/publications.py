@@ -28,7 +28,7 @@ from frontend.sql.deparse.stored_text import walk
 from frontend.sql.parser import syntax, syntax_commands
 from frontend.system import registry
 from frontend.system.publications import bound_filter, is_publishable
-from storage.catalog import (
+from storage.catalog.objects import (
     PG_CATALOG_OID,
     SYS_SCHEMA_OID,
     Index,

@@ -17,8 +17,8 @@ from frontend.system.relations import ACCESS_METHODS, default_operator_class
 from frontend.types import oids
 from frontend.types.casts import is_binary_coercible
 from frontend.types.characters import truncate_name
-from storage import type_forms
-from storage.catalog import Schema, UserMultirange, UserRange
+from storage.catalog import type_oids
+from storage.catalog.objects import Schema, UserMultirange, UserRange
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
@@ -53,7 +53,7 @@ def create_range(environment: DdlEnvironment, node: syntax_types.CreateRange) ->
         )
     difference = _difference(types, subtype, options.get("subtype_diff"))
     try:
-        range_form, multirange_form = type_forms.range_forms(subtype)
+        range_form, multirange_form = type_oids.range_forms(subtype)
     except KeyError:
         raise unsupported(f"a range over type {types.name(subtype)}") from None
     multirange_schema, multirange_name = _multirange_name(environment, schema, name.name, options)
@@ -69,8 +69,8 @@ def create_range(environment: DdlEnvironment, node: syntax_types.CreateRange) ->
         UserMultirange(oid=multirange, name=multirange_name, schema=multirange_schema.oid, owner=owner, acl=acl, range=oid),
     )  # fmt: skip
     draft.rely_on(schema.oid, multirange_schema.oid)
-    if type_forms.is_user_type(subtype):
-        draft.rely_on(type_forms.element_of(subtype) or subtype)
+    if type_oids.is_user_type(subtype):
+        draft.rely_on(type_oids.element_of(subtype) or subtype)
     return "CREATE TYPE"
 
 

@@ -29,7 +29,7 @@ from frontend.sql.deparse.stored_text import (
     view_with_relation_renamed,
 )
 from frontend.system import registry
-from storage.catalog import (
+from storage.catalog.objects import (
     AnyView,
     CatalogObject,
     Column,

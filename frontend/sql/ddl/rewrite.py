@@ -26,10 +26,10 @@ from frontend.sql.ddl.sorting import DuplicateKey, SortedWrites
 from frontend.sql.executor.key_types import in_parent_types
 from frontend.system import registry
 from frontend.types.registry import type_by_oid
-from storage import keys
-from storage.catalog import Column, Constraint, Index, Table, is_temporary
+from storage.catalog.objects import Column, Constraint, Index, Table, is_temporary
+from storage.encoding import keys
+from storage.encoding.rows import table_decoder
 from storage.optimizations import ENABLED
-from storage.rows import table_decoder
 
 if TYPE_CHECKING:
     from frontend.context import Context

@@ -19,7 +19,7 @@ from frontend.sql.ddl.setting_values import changed_settings
 from frontend.sql.parser import syntax_commands
 from frontend.types.stored_moments import stored_moment
 from frontend.wire.authentication import make_verifier, parse_verifier, password_matches
-from storage.catalog import BOOTSTRAP_ROLE_OID, DATABASE_OID, FIRST_USER_OID, Database, Membership, Role
+from storage.catalog.objects import BOOTSTRAP_ROLE_OID, DATABASE_OID, FIRST_USER_OID, Database, Membership, Role
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment

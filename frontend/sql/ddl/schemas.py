@@ -9,7 +9,7 @@ from frontend.sql.ddl import names
 from frontend.sql.ddl.default_privileges import first_acl
 from frontend.sql.parser import syntax, syntax_commands
 from frontend.system import registry
-from storage.catalog import Schema
+from storage.catalog.objects import Schema
 
 if TYPE_CHECKING:
     from collections.abc import Callable

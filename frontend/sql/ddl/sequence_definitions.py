@@ -20,7 +20,7 @@ from frontend.sql.ddl.default_privileges import first_acl
 from frontend.sql.ddl.environment import at_once
 from frontend.sql.parser import syntax
 from frontend.types import oids
-from storage.catalog import Sequence, Table, View
+from storage.catalog.objects import Sequence, Table, View
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
     from frontend.sql.ddl.environment import DdlEnvironment
     from frontend.sql.parser import syntax_commands
-    from storage.catalog import Relation
+    from storage.catalog.objects import Relation
 
 _LIMITS = {oids.INT2: (-(2**15), 2**15 - 1), oids.INT4: (-(2**31), 2**31 - 1), oids.INT8: (-(2**63), 2**63 - 1)}
 _TYPE_NAMES = {oids.INT2: "smallint", oids.INT4: "integer", oids.INT8: "bigint"}

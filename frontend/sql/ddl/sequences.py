@@ -36,11 +36,11 @@ import msgspec
 from frontend.errors import SqlError
 from frontend.isolation.verdicts import refusal
 from journal.event import Outcome, Proposal, Verdict, WriteKind
-from storage import keys
-from storage.catalog import FIRST_TEMPORARY_OID, SEQUENCE_STORAGE_ID, Catalog, Sequence, is_temporary
+from storage.catalog.objects import FIRST_TEMPORARY_OID, SEQUENCE_STORAGE_ID, Catalog, Sequence, is_temporary
+from storage.encoding import keys
 
 if TYPE_CHECKING:
-    from storage.mvcc import VersionedStore
+    from storage.mvcc.store import VersionedStore
 
 BLOCK_MIN = 32
 BLOCK_MAX = 65_536

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from frontend.sql.deparse.stored_text import parse_view, parsed_expression, walk
 from frontend.sql.parser import syntax
-from storage.catalog import CatalogObject, Column, Domain, Index, Publication, Table, View
+from storage.catalog.objects import CatalogObject, Column, Domain, Index, Publication, Table, View
 
 Change = Callable[[str], str]
 

@@ -29,7 +29,7 @@ from frontend.sql.ddl.rewrite import RowSink
 from frontend.sql.ddl.sequence_definitions import owned_sequence
 from frontend.sql.parser import syntax, syntax_commands
 from frontend.types import oids
-from storage.catalog import Column, Constraint, Index, KeyPart, Sequence, Table, View, is_temporary
+from storage.catalog.objects import Column, Constraint, Index, KeyPart, Sequence, Table, View, is_temporary
 
 if TYPE_CHECKING:
     from collections.abc import Sequence as Items

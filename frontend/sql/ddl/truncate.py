@@ -10,7 +10,7 @@ from frontend.errors import SqlError
 from frontend.sql.ddl import names, rewrite
 from frontend.sql.ddl.environment import at_once
 from frontend.sql.ddl.sequence_definitions import restarted
-from storage.catalog import Sequence, Table
+from storage.catalog.objects import Sequence, Table
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment

@@ -19,7 +19,7 @@ from frontend.sql.ddl import names, rewrite
 from frontend.sql.ddl.indexes import renew
 from frontend.sql.ddl.physical import own_index, require_valid
 from frontend.sql.ddl.utility_options import boolean_option
-from storage.catalog import Index, Table
+from storage.catalog.objects import Index, Table
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

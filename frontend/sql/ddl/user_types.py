@@ -27,8 +27,8 @@ from frontend.sql.parser import syntax
 from frontend.sql.parser.statements import parse_expression
 from frontend.types.arrays import format_array, parse_array
 from frontend.types.enums import first_keys, key_after, key_between
-from storage import type_forms
-from storage.catalog import (
+from storage.catalog import type_oids
+from storage.catalog.objects import (
     CompositeType,
     Domain,
     EnumLabel,
@@ -124,7 +124,7 @@ def create_enum(environment: DdlEnvironment, node: syntax_types.CreateEnum) -> s
     name = names.relation_name(node.names)
     schema = names.creation_schema(environment, name)
     require_free_name(environment, schema.oid, name.name)
-    oid = draft.new_type_oid(type_forms.ENUM)
+    oid = draft.new_type_oid(type_oids.ENUM)
     for place, label in enumerate(node.labels):
         _check_label(label)
         if label in node.labels[:place]:
@@ -360,9 +360,9 @@ def _refuse_dependent(environment: DdlEnvironment, parts: list[str]) -> None:
         owner = f"{names.kind_name(relation)} {relation.name}"
     elif isinstance(made, UserMultirange) and made.oid == oid:
         owner = f"type {types.name(made.range)}"
-    elif type_forms.element_of(oid):
-        owner = f"type {types.name(type_forms.element_of(oid))}"
-    elif not type_forms.is_user_type(oid):
+    elif type_oids.element_of(oid):
+        owner = f"type {types.name(type_oids.element_of(oid))}"
+    elif not type_oids.is_user_type(oid):
         raise SqlError("2BP01", f"cannot drop type {name} because it is required by the database system")
     else:
         return

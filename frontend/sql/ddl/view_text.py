@@ -16,7 +16,7 @@ from frontend.sql.binder.types import Types
 from frontend.sql.parser import syntax
 from frontend.sql.plan import logical
 from frontend.system import registry
-from storage.catalog import Sequence, Table, View
+from storage.catalog.objects import Sequence, Table, View
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment

@@ -22,7 +22,7 @@ from frontend.sql.ddl.options import VIEW_OPTIONS, checked_options
 from frontend.sql.ddl.renames import views_follow
 from frontend.sql.parser import syntax
 from frontend.types import oids
-from storage.catalog import Column, View, is_temporary
+from storage.catalog.objects import Column, View, is_temporary
 
 if TYPE_CHECKING:
     from typing import Literal

@@ -11,8 +11,8 @@ from frontend.types import oids
 from frontend.types.facts import type_facts
 from frontend.types.ranges import is_multirange, is_range
 from frontend.types.registry import is_array
-from storage.catalog import Catalog, Constraint, Schema, Table
-from storage.type_forms import form_of, holds_labels
+from storage.catalog.objects import Catalog, Constraint, Schema, Table
+from storage.catalog.type_oids import form_of, holds_labels
 
 
 def action_context(

@@ -24,9 +24,9 @@ from frontend.types.hstore import members
 from frontend.types.jsondata import JsonNumber, parse_json
 from frontend.types.registry import element_type
 from frontend.types.trigrams import pattern_trigrams, trigrams
-from storage.catalog import Index
-from storage.keys import KeyColumn, column_encoder, prefix, successor
-from storage.type_forms import HSTORE, form_of
+from storage.catalog.objects import Index
+from storage.catalog.type_oids import HSTORE, form_of
+from storage.encoding.keys import KeyColumn, column_encoder, prefix, successor
 
 Items = set[bytes]
 Groups = list[Items] | None

@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Any
 from frontend.types import oids
 from frontend.types.casts import CastPath, find_cast
 from frontend.types.registry import hash_key
-from storage.catalog import Constraint, Table
-from storage.type_forms import form_of
+from storage.catalog.objects import Constraint, Table
+from storage.catalog.type_oids import form_of
 
 if TYPE_CHECKING:
     from frontend.context import Context

@@ -15,7 +15,7 @@ from hashlib import blake2b
 from struct import Struct
 from typing import Any
 
-from storage.keys import KeyColumn, column_encoder, key_encoder, successor
+from storage.encoding.keys import KeyColumn, column_encoder, key_encoder, successor
 
 INTEGER_RANGES: dict[int, tuple[int, int]] = {
     21: (-(2**15), 2**15 - 1),

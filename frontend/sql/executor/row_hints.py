@@ -24,8 +24,8 @@ from typing import TYPE_CHECKING, Any
 from weakref import WeakValueDictionary
 
 from frontend.sql.executor import ranges
-from storage import keys
-from storage.catalog import Index, Table
+from storage.catalog.objects import Index, Table
+from storage.encoding import keys
 
 if TYPE_CHECKING:
     from frontend.isolation.visibility import Reader

@@ -652,7 +652,7 @@ class AlterRoleSetting(Statement):
 
 
 class CreatePolicy(Statement):
-    """CREATE POLICY; `command` as in `storage.catalog.Policy`, `roles` empty: PUBLIC."""
+    """CREATE POLICY; `command` as in `storage.catalog.objects.Policy`, `roles` empty: PUBLIC."""
 
     name: str
     relation: RelationName

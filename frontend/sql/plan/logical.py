@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
     from frontend.sql.plan.required_rights import RequiredRights
     from frontend.types.casts import CastPath
-    from storage.catalog import Constraint, Index, Table
+    from storage.catalog.objects import Constraint, Index, Table
 else:
     from frontend.sql.plan.dataclass import dataclass
 

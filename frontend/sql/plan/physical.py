@@ -18,8 +18,8 @@ if TYPE_CHECKING:
     from dataclasses import dataclass
 
     from frontend.context import Context
-    from storage.catalog import Index
-    from storage.keys import KeyColumn
+    from storage.catalog.objects import Index
+    from storage.encoding.keys import KeyColumn
 else:
     from frontend.sql.plan.dataclass import dataclass
 

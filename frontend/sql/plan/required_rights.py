@@ -27,7 +27,7 @@ from frontend.rights import (
     object_kind,
     restricted_functions,
 )
-from storage.catalog import READ_ALL_DATA_ROLE_OID, Catalog, CatalogObject, Sequence, Table, View
+from storage.catalog.objects import READ_ALL_DATA_ROLE_OID, Catalog, CatalogObject, Sequence, Table, View
 
 if TYPE_CHECKING:
     from frontend.sql.plan.virtual_relations import VirtualRelation

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 if TYPE_CHECKING:
     from frontend.context import Context
-    from storage.catalog import Sequence as SequenceRecord
+    from storage.catalog.objects import Sequence as SequenceRecord
 
 
 class Condition(NamedTuple):

@@ -29,8 +29,8 @@ from frontend.sql.planner.negations import inward
 from frontend.sql.planner.probes import Probes
 from frontend.types import oids
 from frontend.types.facts import type_facts
-from storage.catalog import Catalog, Index, Table
-from storage.keys import KeyColumn, is_indexable
+from storage.catalog.objects import Catalog, Index, Table
+from storage.encoding.keys import KeyColumn, is_indexable
 from storage.optimizations import ENABLED
 
 RANGE_SHARE = 1 / 3

@@ -23,9 +23,9 @@ from frontend.heavy import Heavy
 from frontend.sql.compiler.row_functions import row_values
 from frontend.sql.planner.access import bound_parts
 from frontend.types.registry import hash_key, sort_key
-from storage.catalog import Catalog, Column, Table
-from storage.keys import is_indexable
-from storage.rows import encode_row, row_decoder, table_decoder
+from storage.catalog.objects import Catalog, Column, Table
+from storage.encoding.keys import is_indexable
+from storage.encoding.rows import encode_row, row_decoder, table_decoder
 
 Item = TypeVar("Item")
 

@@ -52,7 +52,7 @@ from frontend.sql.planner.probes import Probes, is_known_at_start
 from frontend.sql.planner.statistics import TableStatistics
 from frontend.types import oids
 from frontend.types.registry import type_by_oid
-from storage.catalog import Catalog, Table
+from storage.catalog.objects import Catalog, Table
 
 FUNCTION_ROWS = 100.0
 REPEATED_ROWS = 1000.0  # of VALUES whose rows are given with the parameters

@@ -27,7 +27,7 @@ from frontend.sql.plan.walk import conjuncts
 from frontend.sql.planner.access import SEEK_COST, candidates, conjunction, filtered, shapes, stripped
 from frontend.sql.planner.equalities import implied, independent, separates_equal_values
 from frontend.sql.planner.estimates import Estimates, fixed_columns, reference_to
-from storage.catalog import Catalog
+from storage.catalog.objects import Catalog
 from storage.optimizations import ENABLED
 
 BEGINNINGS_MAX = 3

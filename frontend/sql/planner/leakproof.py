@@ -14,7 +14,7 @@ from frontend.sql.plan import logical, walk
 from frontend.sql.planner.probes import is_known_at_start
 from frontend.types import oids
 from frontend.types.casts import CastPath
-from storage.type_forms import form_of
+from storage.catalog.type_oids import form_of
 
 COMPARISONS = frozenset({"=", "<>", "<", "<=", ">", ">="})
 _PLAIN = (

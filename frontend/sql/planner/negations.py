@@ -12,7 +12,7 @@ from frontend.builtin import catalogue
 from frontend.builtin.registry import SCALARS
 from frontend.sql.plan import logical
 from frontend.types import oids
-from storage.keys import is_indexable
+from storage.encoding.keys import is_indexable
 from storage.optimizations import ENABLED
 
 _OPPOSITES = {"=": "<>", "<>": "=", "<": ">=", "<=": ">", ">": "<=", ">=": "<"}

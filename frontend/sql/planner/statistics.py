@@ -1,6 +1,6 @@
 """What the planner knows of tables: how many rows there are, and what values their columns have.
 
-Rows are counted while they are written (`storage.rowcounts`). Values are known from samples: ANALYZE stores what it has found in the reserved relation
+Rows are counted while they are written (`storage.mvcc.row_counts`). Values are known from samples: ANALYZE stores what it has found in the reserved relation
 of statistics, like any other row, so that it travels with the journal; beside that each node looks at its tables by itself, when much has
 changed (`frontend.gateway.analyzing`). The newer one counts.
 
@@ -18,14 +18,14 @@ import msgspec
 from frontend.information import TableActivity
 from frontend.isolation.transaction import UNCHECKED
 from frontend.sql.planner.analysis import Analysis, IndexedExpression, KnownColumn
-from storage.catalog import STATISTICS_STORAGE_ID, is_temporary
-from storage.keys import prefix
-from storage.rows import encode_row, row_decoder
+from storage.catalog.objects import STATISTICS_STORAGE_ID, is_temporary
+from storage.encoding.keys import prefix
+from storage.encoding.rows import encode_row, row_decoder
 
 if TYPE_CHECKING:
     from frontend.isolation.transaction import Transaction
-    from storage.catalog import Table
-    from storage.temporary import TemporaryStore
+    from storage.catalog.objects import Table
+    from storage.local.temporary_tables import TemporaryStore
     from storage.view import View
 
 ROWS_DEFAULT = 1000.0
@@ -83,7 +83,7 @@ class Statistics:
         self._own: dict[int, Analysis] = {}  # by storage: what this node has found by itself
         self._stored: dict[int, tuple[bytes, Analysis]] = {}  # by storage: what ANALYZE has, decoded
         self._asked: dict[int, tuple[int, Analysis | None]] = {}  # by storage: (snapshot, what was known then)
-        self._looked_at: dict[int, int] = {}  # by storage: rows written by then (`storage.rowcounts`)
+        self._looked_at: dict[int, int] = {}  # by storage: rows written by then (`storage.mvcc.row_counts`)
         self._looks: dict[
             int, tuple[int, int]
         ] = {}  # by storage: how often this node has looked, and when last (ns since the Unix epoch)

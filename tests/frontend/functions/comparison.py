@@ -20,7 +20,7 @@ from frontend.context import Context
 from frontend.errors import SqlError
 from frontend.types import oids
 from frontend.types.registry import type_by_name, type_by_oid
-from storage.catalog import Catalog
+from storage.catalog.objects import Catalog
 from tests.frontend.fake_context import Superuser
 
 Argument = str | tuple[str, str | None] | None  # text in the declared type; (type, text) for polymorphic arguments

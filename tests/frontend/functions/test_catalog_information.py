@@ -15,8 +15,8 @@ from frontend.context import Context
 from frontend.errors import SqlError
 from frontend.functions import catalog_information, information, load
 from frontend.system.registry import VirtualRelation
-from storage.bootstrap import bootstrap_catalog
-from storage.catalog import PUBLIC_OID, CatalogObject, Column, Membership, Role, Schema, Table
+from storage.catalog.bootstrap import bootstrap_catalog
+from storage.catalog.objects import PUBLIC_OID, CatalogObject, Column, Membership, Role, Schema, Table
 from tests.frontend.functions.comparison import SessionDouble
 
 

@@ -22,7 +22,7 @@ from frontend.functions import load
 from frontend.functions.json_construction import row_to_json
 from frontend.types import oids
 from frontend.types.registry import type_by_name
-from storage.records import record_class
+from storage.encoding.records import record_class
 from tests.frontend.functions.comparison import CONTEXT, Argument, check, check_aggregate, connect, ours, theirs
 from tests.oracle import Oracle
 

@@ -49,9 +49,9 @@ from frontend.system import registry as system_registry
 from frontend.types.registry import text_encoder
 from journal.adjudication.adjudicator import Adjudicator
 from journal.event import NO_PROVENANCE, Event, Outcome, Proposal, Verdict
-from storage.catalog import Catalog, Sequence, Table
-from storage.catalogs import Catalogs
-from storage.temporary import TemporaryStore
+from storage.catalog.databases import Catalogs
+from storage.catalog.objects import Catalog, Sequence, Table
+from storage.local.temporary_tables import TemporaryStore
 from storage.view import View
 from tests.frontend.fake_context import FakeContext
 

@@ -28,8 +28,8 @@ from frontend.types import oids
 from frontend.types.facts import type_facts
 from frontend.types.registry import type_by_oid
 from journal.event import NO_PROVENANCE, Event
-from storage.catalog import Catalog
-from storage.temporary import TemporaryStore
+from storage.catalog.objects import Catalog
+from storage.local.temporary_tables import TemporaryStore
 from storage.view import View
 from tests.frontend.fake_context import FakeContext
 

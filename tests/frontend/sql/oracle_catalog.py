@@ -9,8 +9,8 @@ from typing import Any
 
 import psycopg
 
-from storage.bootstrap import bootstrap_catalog
-from storage.catalog import (
+from storage.catalog.bootstrap import bootstrap_catalog
+from storage.catalog.objects import (
     Catalog,
     CatalogObject,
     Column,

@@ -9,8 +9,8 @@ from collections.abc import Callable
 
 from frontend.gateway.analyzing import LOOKS_MAX, RESTING_LOOKS, Analyst
 from frontend.sql.planner.statistics import Statistics
-from storage.catalog import Table
-from storage.temporary import TemporaryStore
+from storage.catalog.objects import Table
+from storage.local.temporary_tables import TemporaryStore
 from tests.frontend.sql.ddl_node import Node, TestSession
 
 MANY = "select n from generate_series(1, 3000) n"

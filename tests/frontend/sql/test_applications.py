@@ -22,8 +22,9 @@ from frontend.sql.executor import operators
 from frontend.sql.planner.statistics import ANALYZED_ROWS_MIN
 from loadtest.application_queries import QUERIES, Query, Value
 from loadtest.shop import INDEXES, SCHEMA, TABLES, Shop, load
-from storage import mvcc, scans
-from storage.catalog import Table
+from storage.catalog.objects import Table
+from storage.mvcc import scans
+from storage.mvcc import store as mvcc
 from tests.frontend.sql.engine import Engine
 from tests.frontend.sql.oracle_catalog import read_catalog
 from tests.oracle import Oracle

@@ -20,7 +20,7 @@ from frontend.sql.parser.statements import parse
 from frontend.sql.plan.logical import BoundStatement
 from frontend.system import registry
 from frontend.types.identifiers import name_resolver, set_name_resolver
-from storage.catalog import Catalog
+from storage.catalog.objects import Catalog
 from tests.frontend.fake_context import Superuser
 from tests.frontend.sql import binder_statements
 from tests.frontend.sql.oracle_catalog import read_catalog

@@ -16,8 +16,8 @@ from frontend.sql.parser.statements import parse, parse_expression
 from frontend.sql.plan import logical
 from frontend.sql.plan.walk import free_columns, rewrite, substitute, walk
 from frontend.types import oids
-from storage.bootstrap import bootstrap_catalog
-from storage.catalog import Catalog, Column, Constraint, Index, KeyPart, Table, View
+from storage.catalog.bootstrap import bootstrap_catalog
+from storage.catalog.objects import Catalog, Column, Constraint, Index, KeyPart, Table, View
 from tests.frontend.fake_context import Superuser
 
 

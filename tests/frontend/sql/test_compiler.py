@@ -29,8 +29,8 @@ from frontend.sql.compiler.foreign_keys import CHUNK, check_deferred
 from frontend.sql.compiler.writers import row_writer
 from frontend.sql.executor.state import ExecutionState, Sleep
 from journal.event import LockStrength
-from storage.bootstrap import bootstrap_catalog
-from storage.catalog import PUBLIC_OID, Catalog, Column, Constraint, Index, KeyPart, Table
+from storage.catalog.bootstrap import bootstrap_catalog
+from storage.catalog.objects import PUBLIC_OID, Catalog, Column, Constraint, Index, KeyPart, Table
 from tests.frontend.sql.engine import Engine
 
 ROWS = 20_000

@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 
 from frontend.sql.ddl.database_copies import OID_FIELDS
-from storage.catalog import CatalogObject, Database, DefaultAcl, Role
+from storage.catalog.objects import CatalogObject, Database, DefaultAcl, Role
 
 NOT_OF_THE_DATABASE = {"acl", "collation", "database", "difference", "operator_class", "owner", "role", "roles"}
 """OIDs of roles and of what is built in, and of databases."""

@@ -12,7 +12,7 @@ import pytest
 
 from frontend.errors import SqlError
 from frontend.sql.ddl.draft import STRIDE, IdentifierAllocator
-from storage.catalog import Catalog, Table
+from storage.catalog.objects import Catalog, Table
 from tests.frontend.sql.ddl_node import Node, TestSession
 
 

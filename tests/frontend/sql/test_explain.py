@@ -16,7 +16,7 @@ from frontend.session.explain_formats import Options, as_xml, as_yaml, render_no
 from frontend.session.explain_plans import PlanDescriber
 from frontend.sql.parser.statements import parse
 from frontend.sql.parser.syntax_commands import Explain
-from storage.catalog import Table
+from storage.catalog.objects import Table
 from tests.frontend.sql.engine import Engine
 from tests.frontend.sql.executor_statements import DATA, SCHEMA
 from tests.frontend.sql.oracle_catalog import read_catalog

@@ -12,8 +12,8 @@ import pytest
 
 from frontend.isolation.transaction import Transaction
 from frontend.sql.executor import row_hints
-from storage import keys
-from storage.catalog import FIRST_USER_STORAGE_ID
+from storage.catalog.objects import FIRST_USER_STORAGE_ID
+from storage.encoding import keys
 from tests.frontend.sql.ddl_node import Node, TestSession
 
 ROWS = 600

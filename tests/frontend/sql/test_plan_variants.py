@@ -21,7 +21,7 @@ from frontend.sql.binder import bind
 from frontend.sql.parser.statements import parse
 from frontend.sql.planner.choices import plan
 from frontend.system import registry
-from storage.catalog import Table
+from storage.catalog.objects import Table
 from tests.frontend.sql.engine import Engine
 from tests.frontend.sql.oracle_catalog import read_catalog
 from tests.oracle import Oracle

@@ -19,7 +19,7 @@ from frontend.sql.binder.statement import StatementBinding
 from frontend.system import registry
 from frontend.types import oids
 from frontend.types.registry import format_type, type_by_name
-from storage.catalog import Catalog
+from storage.catalog.objects import Catalog
 from tests.oracle import Oracle
 
 SIGNATURES = (

@@ -9,7 +9,7 @@ from __future__ import annotations
 from itertools import product
 
 from frontend.sql.executor.ranges import INTEGER_RANGES, key_maker
-from storage.keys import KeyColumn, key_encoder, prefix
+from storage.encoding.keys import KeyColumn, key_encoder, prefix
 
 
 def test_integers_are_packed_as_they_are_encoded() -> None:

@@ -24,7 +24,7 @@ from frontend.sql.executor import temporary_files
 from frontend.sql.executor.spilling import Records, SpilledRows
 from frontend.sql.executor.state import WORK_BYTES_MAX
 from frontend.sql.executor.temporary_files import TemporaryFile, TemporaryFiles
-from storage.bootstrap import bootstrap_catalog
+from storage.catalog.bootstrap import bootstrap_catalog
 from tests.frontend.sql.engine import Engine
 
 ROWS = 540

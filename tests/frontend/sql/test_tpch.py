@@ -18,7 +18,7 @@ from frontend.sql.executor.state import ExecutionState
 from frontend.types.registry import type_by_oid
 from loadtest import tpch
 from loadtest.tpch_queries import QUESTIONS, Question, text
-from storage.catalog import Table
+from storage.catalog.objects import Table
 from tests.frontend.sql.engine import Engine
 from tests.frontend.sql.oracle_catalog import read_catalog
 from tests.oracle import Oracle

@@ -18,8 +18,8 @@ from frontend.isolation import unread
 from frontend.isolation.unread import UnreadWrites
 from frontend.sql.ddl import rewrite, sorting
 from journal.event import Write, WriteKind, decode_writes
-from storage.catalog import FIRST_USER_STORAGE_ID
-from storage.spilled import Overflow
+from storage.catalog.objects import FIRST_USER_STORAGE_ID
+from storage.local.write_spill import Overflow
 from tests.frontend.sql.ddl_node import Node, TestSession
 
 ROWS = 300

@@ -20,9 +20,9 @@ from frontend.stream.decoder import Decoder
 from frontend.stream.relations import StreamedRelation
 from journal.log.event_log import EventLog
 from journal.runtime.host import SystemDisk
-from storage import keys
-from storage.catalogs import Catalogs
-from storage.rows import encode_row
+from storage.catalog.databases import Catalogs
+from storage.encoding import keys
+from storage.encoding.rows import encode_row
 from storage.view import View
 from tests.server import Server
 

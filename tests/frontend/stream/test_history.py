@@ -23,7 +23,7 @@ from frontend.information import JournalColumn, JournalRange
 from frontend.rights import Principal
 from frontend.stream.history import History
 from journal.log.lookup import some_records
-from storage.catalog import BOOTSTRAP_ROLE_OID, Catalog
+from storage.catalog.objects import BOOTSTRAP_ROLE_OID, Catalog
 from tests.frontend.stream.test_decoder import Journal
 from tests.server import Server
 

@@ -43,8 +43,8 @@ from frontend.types.registry import (
     type_by_oid,
 )
 from frontend.types.zones import session_zone
-from storage.keys import value_encoder
-from storage.records import record_class
+from storage.encoding.keys import value_encoder
+from storage.encoding.records import record_class
 from tests.frontend.fake_context import FakeContext
 from tests.oracle import Oracle
 

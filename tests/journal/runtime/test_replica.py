@@ -28,8 +28,8 @@ from journal.proposals.large_transaction import pack
 from journal.runtime.host import real_environment
 from journal.runtime.replica import Replica, ReplicaSettings, TransactionStatus
 from journal.runtime.simulated import Loss, SimulatedDisk
-from storage import keys
-from storage.catalog import CATALOG_STORAGE_ID, FIRST_USER_STORAGE_ID
+from storage.catalog.objects import CATALOG_STORAGE_ID, FIRST_USER_STORAGE_ID
+from storage.encoding import keys
 from tests.journal.cluster import PREFIX, SMALL, Cluster, View, put, run, simulated, three
 
 

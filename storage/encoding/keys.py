@@ -1,0 +1,390 @@
+"""View keys: bytes whose order is the order of the values they were made of.
+
+    storage id (4) | index id (2) | column … | inverted commit timestamp (8, added by mvcc/store.py)
+
+Each column is self-delimiting, so that no key is a prefix of another key of the same index. The bytes of one column:
+
+    NULL                   01 before / 03 after all values (nulls first / last)          only in nullable positions
+    value                  02 then the encoding below                                     the marker only in nullable positions
+    int2/4/8, date, time…  big-endian with the sign bit flipped
+    float4/8               IEEE bits, flipped so that they sort; NaN greatest, -0 = 0
+    numeric                class byte, exponent, digits base 100 (see `_encode_numeric`)
+    text family, bits      UTF-8, then 00 (PostgreSQL's text has no zero byte); bpchar without trailing blanks
+    bytea                  00 → 00 FF, then 00 00
+    inet, cidr, macaddr    as they are: their first byte or their type tells the length
+    uuid                   16 bytes;  interval: 16-byte total microseconds; timetz: UTC microseconds then zone
+    "char"                 its byte, but none for the zero byte, then 00
+    pg_lsn; tid            8 bytes; 16 bytes;  oidvector: how many, then each
+    jsonb                  see `_encode_jsonb`
+    ranges                 01 where empty, else 02, the lower bound, the upper bound: 01 or 03 where there is none, else 02, the value,
+                           and 01 or 02 for what begins or ends right before or right behind it
+    multiranges            each range, then 00
+    arrays                 all elements as nullable columns, values after 02, then 00; with more than one dimension 01 and the shape:
+                           shorter arrays come first, then those of fewer dimensions
+
+A descending column is the complement of all its bytes, its marker included, with the NULL marker chosen so that NULLs land
+where the index says.
+
+HOT PATH: a key of one int costs 0.25 µs (one struct call). Guarded by tests/storage/bench_storage.py.
+"""
+
+from __future__ import annotations
+
+import json
+import struct
+from collections.abc import Callable, Sequence
+from decimal import Decimal
+from typing import Any, NamedTuple
+
+from storage.catalog.type_oids import CASELESS_TEXT, HSTORE, form_of
+from storage.encoding.ascii_case import lower_ascii
+from storage.encoding.rows import MULTIRANGE_RANGES, RANGE_ARRAYS, RANGE_SUBTYPES, Range
+
+PREFIX_LENGTH = 6
+VERSION_LENGTH = 8
+
+FIRST_TEMPORARY_STORAGE_ID = 0x70000000
+"""Storage ids from here on are given to temporary tables. Their rows are in the memory of one node, and none of the journal's business."""
+TEMPORARY_KEYS = FIRST_TEMPORARY_STORAGE_ID.to_bytes(4, "big")
+"""Keys that are not below it are of temporary tables."""
+
+_PREFIX = struct.Struct(">IH")
+_U16 = struct.Struct(">H")
+_U32 = struct.Struct(">I")
+_U64 = struct.Struct(">Q")
+_F64 = struct.Struct(">d")
+
+_COMPLEMENT = bytes(255 - byte for byte in range(256))
+
+KeyEncoder = Callable[[Sequence[Any]], bytes]
+
+
+def prefix(storage_id: int, index_id: int) -> bytes:
+    """The first six bytes of every key of an index (index 0: the rows themselves)."""
+    return _PREFIX.pack(storage_id, index_id)
+
+
+def successor(key: bytes) -> bytes:
+    """The smallest key that is greater than every key beginning with `key` (b"" where there is none)."""
+    trimmed = key.rstrip(b"\xff")
+    return trimmed[:-1] + bytes((trimmed[-1] + 1,)) if trimmed else b""
+
+
+def _encode_int16(value: int) -> bytes:
+    return _U16.pack(value + 0x8000)
+
+
+def _encode_int32(value: int) -> bytes:
+    return _U32.pack(value + 0x80000000)
+
+
+def _encode_int64(value: int) -> bytes:
+    return _U64.pack(value + 0x8000000000000000)
+
+
+def _encode_xid8(value: int) -> bytes:
+    """Unsigned; values that a bigint does not have come behind those that it has."""
+    return _encode_int64(value) if value < 2**63 - 1 else b"\xff" * 8 + _U64.pack(value)
+
+
+def _encode_oid(value: int) -> bytes:
+    return _U32.pack(value)
+
+
+def _encode_bool(value: bool) -> bytes:
+    return b"\x01" if value else b"\x00"
+
+
+def _encode_float(value: float) -> bytes:
+    if value != value:
+        return b"\xff" * 8
+    bits: int = _U64.unpack(_F64.pack(value + 0.0))[0]
+    return _U64.pack(bits ^ 0xFFFFFFFFFFFFFFFF if bits >> 63 else bits | 0x8000000000000000)
+
+
+def _encode_text(value: str) -> bytes:
+    return value.encode() + b"\x00"
+
+
+def _encode_caseless(value: str) -> bytes:
+    return lower_ascii(value).encode() + b"\x00"
+
+
+def _encode_char(value: str) -> bytes:
+    """Bytes beyond ASCII are in memory as octal escapes."""
+    return (bytes((int(value[1:], 8),)) if len(value) == 4 else value.encode()) + b"\x00"
+
+
+def _encode_bpchar(value: str) -> bytes:
+    return value.rstrip(" ").encode() + b"\x00"
+
+
+def _encode_bytea(value: bytes) -> bytes:
+    return value.replace(b"\x00", b"\x00\xff") + b"\x00\x00"
+
+
+def _encode_uuid(value: str) -> bytes:
+    return bytes.fromhex(value.replace("-", ""))
+
+
+def _encode_interval(value: tuple[int, int, int]) -> bytes:
+    total = (value[0] * 30 + value[1]) * 86_400_000_000 + value[2]
+    return (total + (1 << 127)).to_bytes(16, "big")
+
+
+def _encode_timetz(value: tuple[int, int]) -> bytes:
+    return _encode_int64(value[0] + value[1] * 1_000_000) + _encode_int32(value[1])
+
+
+def _encode_numeric(value: Decimal) -> bytes:
+    """-Infinity 10, negative 20, zero 30, positive 40, Infinity 50, NaN 60.
+
+    A finite value is 0.d1d2d3… × 100^exponent with base-100 digits: the exponent as a biased u16, each digit + 1 as a byte,
+    then 00. A negative one is the complement of its magnitude's bytes.
+    """
+    if not value.is_finite():
+        return b"\x60" if value.is_nan() else (b"\x50" if value > 0 else b"\x10")
+    sign, digits, exponent = value.as_tuple()
+    if not any(digits):
+        return b"\x30"
+    text = "".join(map(str, digits)).lstrip("0")
+    scale = int(exponent)
+    point = len(text) + scale  # the value is 0.text × 10^point
+    if point % 2:
+        text = "0" + text
+        point += 1
+    text = text.rstrip("0")
+    if len(text) % 2:
+        text += "0"
+    body = _U16.pack(point // 2 + 0x8000) + bytes(int(text[i : i + 2]) + 1 for i in range(0, len(text), 2)) + b"\x00"
+    return b"\x20" + body.translate(_COMPLEMENT) if sign else b"\x40" + body
+
+
+def _encode_lsn(value: int) -> bytes:
+    return _U64.pack(value)
+
+
+def _encode_tid(value: tuple[int, int]) -> bytes:
+    return (value[0] << 16 | value[1]).to_bytes(16, "big")
+
+
+def _encode_oidvector(value: list[int]) -> bytes:
+    return _U32.pack(len(value)) + b"".join(map(_U32.pack, value))
+
+
+def _encode_jsonb(value: str) -> bytes:
+    """Empty array on top 01, null 02, string 03, number 04, boolean 05, array 06, object 07; containers with their length first."""
+    document = json.loads(value, parse_int=Decimal, parse_float=Decimal)
+    return b"\x01" if document == [] else _encode_json(document)
+
+
+def _encode_json(value: Any) -> bytes:
+    if value is None:
+        return b"\x02"
+    if isinstance(value, str):
+        return b"\x03" + _encode_text(value)
+    if isinstance(value, Decimal):
+        return b"\x04" + _encode_numeric(value)
+    if isinstance(value, bool):
+        return b"\x05" + _encode_bool(value)
+    if isinstance(value, list):
+        return b"\x06" + _U32.pack(len(value)) + b"".join(map(_encode_json, value))
+    # An object's keys are in their order already: canonical text has them by length, then by bytes.
+    members = [_encode_text(name) + _encode_json(member) for name, member in value.items()]
+    return b"\x07" + _U32.pack(len(members)) + b"".join(members)
+
+
+def _encode_address(value: bytes) -> bytes:
+    return value
+
+
+def _encode_plain(value: float | str | bytes) -> bytes:
+    """A bound of a range of floats, texts or bytes."""
+    if isinstance(value, str):
+        return _encode_text(value)
+    return _encode_float(value) if isinstance(value, float) else _encode_bytea(value)
+
+
+def _range_encoder(encode: Callable[[Any], bytes]) -> Callable[[Range], bytes]:
+    def encode_range(value: Range) -> bytes:
+        lower, upper, bounds = value
+        if not bounds:
+            return b"\x01"
+        low = b"\x01" if lower is None else b"\x02" + encode(lower) + (b"\x01" if bounds[0] == "[" else b"\x02")
+        high = b"\x03" if upper is None else b"\x02" + encode(upper) + (b"\x02" if bounds[1] == "]" else b"\x01")
+        return b"\x02" + low + high
+
+    return encode_range
+
+
+def _multirange_encoder(encode: Callable[[Any], bytes]) -> Callable[[tuple[Range, ...]], bytes]:
+    return lambda value: b"".join(map(encode, value)) + b"\x00"
+
+
+_ENCODERS: dict[int, Callable[[Any], bytes]] = {
+    16: _encode_bool,
+    17: _encode_bytea,
+    18: _encode_char,
+    19: _encode_text,
+    20: _encode_int64,
+    21: _encode_int16,
+    23: _encode_int32,
+    24: _encode_oid,
+    25: _encode_text,
+    26: _encode_oid,
+    27: _encode_tid,
+    28: _encode_oid,
+    29: _encode_oid,
+    30: _encode_oidvector,
+    700: _encode_float,
+    650: _encode_address,
+    701: _encode_float,
+    774: _encode_address,
+    829: _encode_address,
+    869: _encode_address,
+    1042: _encode_bpchar,
+    1043: _encode_text,
+    1082: _encode_int32,
+    1083: _encode_int64,
+    1114: _encode_int64,
+    1184: _encode_int64,
+    1186: _encode_interval,
+    1266: _encode_timetz,
+    1560: _encode_text,
+    1562: _encode_text,
+    1700: _encode_numeric,
+    2202: _encode_oid,
+    2205: _encode_oid,
+    2206: _encode_oid,
+    2950: _encode_uuid,
+    3220: _encode_lsn,
+    3802: _encode_jsonb,
+    4089: _encode_oid,
+    4096: _encode_oid,
+    5069: _encode_xid8,
+    CASELESS_TEXT: _encode_caseless,
+    HSTORE: _encode_text,
+}
+_ENCODERS.update(
+    {oid: _range_encoder(_ENCODERS.get(subtype, _encode_plain)) for oid, subtype in RANGE_SUBTYPES.items()}
+)
+_ENCODERS.update({oid: _multirange_encoder(_ENCODERS[member]) for oid, member in MULTIRANGE_RANGES.items()})
+_ARRAY_ELEMENTS: dict[int, int] = {
+    22: 21, 271: 5069, 651: 650, 775: 774, 1040: 829, 1041: 869,
+    1000: 16, 1008: 24, 1010: 27, 1001: 17, 1002: 18, 1003: 19, 1005: 21, 1007: 23, 1009: 25, 1014: 1042, 1015: 1043, 1016: 20, 1021: 700,
+    1022: 701, 1028: 26, 1115: 1114, 1182: 1082, 1183: 1083, 1185: 1184, 1187: 1186, 1231: 1700, 1270: 1266, 1561: 1560, 1563: 1562, 2207: 2202, 2210: 2205,
+    2211: 2206, 2951: 2950, 3221: 3220, 3807: 3802, 4090: 4089, 4097: 4096, CASELESS_TEXT + 1: CASELESS_TEXT, HSTORE + 1: HSTORE, **RANGE_ARRAYS,
+}  # fmt: skip
+
+
+def is_indexable(type_oid: int) -> bool:
+    """Whether values of this type can be part of a key."""
+    type_oid = form_of(type_oid)
+    return type_oid in _ENCODERS or _ARRAY_ELEMENTS.get(type_oid) in _ENCODERS
+
+
+def _array_encoder(element: Callable[[Any], bytes]) -> Callable[[Any], bytes]:
+    def encode_array(value: list[Any]) -> bytes:
+        shape = b""
+        while value and isinstance(value[0], list):
+            shape += _U32.pack(len(value))
+            value = [item for part in value for item in part]
+        items = b"".join([b"\x03" if item is None else b"\x02" + element(item) for item in value])
+        # The last dimension's length follows from the others'.
+        return items + b"\x01" + bytes((len(shape) // 4,)) + shape if shape else items + b"\x00"
+
+    return encode_array
+
+
+def value_encoder(type_oid: int) -> Callable[[Any], bytes]:
+    """The encoder of one not-null value; KeyError for a type that cannot be indexed."""
+    type_oid = form_of(type_oid)
+    encoder = _ENCODERS.get(type_oid)
+    return encoder if encoder is not None else _array_encoder(_ENCODERS[_ARRAY_ELEMENTS[type_oid]])
+
+
+class KeyColumn(NamedTuple):
+    """One position of a key. A position that can never be NULL (primary key) has no marker byte."""
+
+    type: int
+    nullable: bool = True
+    descending: bool = False
+    nulls_first: bool = False
+
+
+_MARKED: dict[Callable[[Any], bytes], tuple[Callable[[int, int], bytes], int]] = {
+    _encode_int32: (struct.Struct(">BI").pack, 1 << 31),
+    _encode_int64: (struct.Struct(">BQ").pack, 1 << 63),
+}
+
+
+def column_encoder(column: KeyColumn) -> Callable[[Any], bytes]:
+    """The encoder of one position, NULL handling and direction included."""
+    encode = value_encoder(column.type)
+    if not column.nullable:
+        if not column.descending:
+            return encode
+        return lambda value: encode(value).translate(_COMPLEMENT)
+    if not column.descending:
+        null = b"\x01" if column.nulls_first else b"\x03"
+        # The usual columns of indexes in one call instead of two.
+        if encode is _encode_text:
+            return lambda value: null if value is None else b"\x02%b\x00" % value.encode()
+        if encode in _MARKED:
+            pack, bias = _MARKED[encode]
+            return lambda value: null if value is None else pack(2, value + bias)
+        return lambda value: null if value is None else b"\x02" + encode(value)
+    null = b"\x01" if column.nulls_first else b"\xff"
+    return lambda value: null if value is None else (b"\x02" + encode(value)).translate(_COMPLEMENT)
+
+
+def key_encoder(key_prefix: bytes, columns: Sequence[KeyColumn]) -> KeyEncoder:
+    """A function from the key's values, in order, to the view key (without version).
+
+    Fewer values than columns give the prefix that all keys with these leading values share.
+    """
+    encoders = [column_encoder(column) for column in columns]
+    if len(columns) == 1 and not columns[0].nullable and not columns[0].descending:
+        packed = {23: (struct.Struct(">IHI"), 0x80000000), 20: (struct.Struct(">IHQ"), 0x8000000000000000)}.get(
+            form_of(columns[0].type)
+        )
+        if packed is not None:
+            pack, bias = packed[0].pack, packed[1]
+            storage_id, index_id = _PREFIX.unpack(key_prefix)
+
+            def encode_one_integer(values: Sequence[Any]) -> bytes:
+                return pack(storage_id, index_id, values[0] + bias) if values else key_prefix
+
+            return encode_one_integer
+
+    def encode_key(values: Sequence[Any]) -> bytes:
+        return key_prefix + b"".join([encode(value) for encode, value in zip(encoders, values, strict=False)])
+
+    return encode_key
+
+
+_SIGNED = {21: 2, 23: 4, 1082: 4, 20: 8, 1083: 8, 1114: 8, 1184: 8}
+"""Bytes of types that are kept with their sign bit flipped."""
+
+
+def row_key_values(key: bytes, type_oids: Sequence[int]) -> list[Any] | None:
+    """The values that the key of a row, or its entry in a primary key, was made of; None where one is of a type whose bytes do not tell it (numeric, bpchar …)."""
+    values: list[Any] = []
+    place = PREFIX_LENGTH
+    has_markers = _PREFIX.unpack_from(key)[1] != 0
+    for type_oid in map(form_of, type_oids):
+        place += has_markers
+        if type_oid in _SIGNED:
+            size = _SIGNED[type_oid]
+            values.append(int.from_bytes(key[place : place + size], "big") - (1 << 8 * size - 1))
+        elif type_oid in (19, 25, 1043):
+            size = key.index(0, place) + 1 - place
+            values.append(key[place : place + size - 1].decode())
+        elif type_oid == 2950:
+            size = 16
+            digits = key[place : place + size].hex()
+            values.append("-".join((digits[:8], digits[8:12], digits[12:16], digits[16:20], digits[20:])))
+        else:
+            return None
+        place += size
+    return values

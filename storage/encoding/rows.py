@@ -1,0 +1,352 @@
+"""Rows as bytes: a msgpack array by attribute number.
+
+An array needs no rewrite when a column is added (shorter rows are filled with the column's `missing` value) or dropped (its
+slot stays, as nil). msgpack carries int, float, str, bytes, bool, nil and lists natively; what does not survive
+untyped decoding is restored by column type: numeric (stored as text), interval, timetz and ranges (stored as arrays).
+
+HOT PATH. Encoding a four-column row costs about 0.25 µs, decoding 0.15 µs, plus one call a column that needs restoring.
+Guarded by tests/storage/bench_storage.py.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Sequence
+from decimal import Decimal
+from functools import partial
+from struct import Struct
+from typing import Any, NamedTuple
+
+import msgspec
+
+from storage.catalog.objects import Column, Field
+from storage.catalog.type_oids import PLAIN_MULTIRANGE, PLAIN_RANGE, RECORD, form_of
+from storage.encoding.records import record_class
+
+NUMERIC_OID = 1700
+INTERVAL_OID = 1186
+TIMETZ_OID = 1266
+RECORDARRAY_OID = 2287
+
+_encode = msgspec.msgpack.Encoder().encode
+_decode = msgspec.msgpack.Decoder().decode
+_ARRAY_OF_MANY = Struct(">BI").pack
+
+decode_stored: Callable[[bytes], list[Any]] = _decode
+"""The values as msgpack has them, without the columns that were added later: for who restores what it needs by itself."""
+
+encode_row: Callable[[Sequence[Any]], bytes] = _encode
+"""Encode the values of a row, by attribute number - 1 (None for dropped columns)."""
+
+
+class Interval(NamedTuple):
+    """An interval as PostgreSQL keeps it: three parts that do not mix."""
+
+    months: int
+    days: int
+    microseconds: int
+
+
+class Range(NamedTuple):
+    """A range over the values of another type.
+
+    Attributes:
+        lower, upper: None where it has no end on that side.
+        bounds: its brackets, "[)" and the like, a round one where there is no end; "" for the range in which nothing is.
+    """
+
+    lower: Any
+    upper: Any
+    bounds: str
+
+
+RANGE_SUBTYPES = {3904: 23, 3906: NUMERIC_OID, 3908: 1114, 3910: 1184, 3912: 1082, 3926: 20, PLAIN_RANGE: 0}
+"""The type of the bounds, by range type; 0: any whose values msgpack gives back as they were."""
+MULTIRANGE_RANGES = {
+    4451: 3904,
+    4532: 3906,
+    4533: 3908,
+    4534: 3910,
+    4535: 3912,
+    4536: 3926,
+    PLAIN_MULTIRANGE: PLAIN_RANGE,
+}
+"""The type of the members, by multirange type. A multirange is a tuple of ranges."""
+RANGE_ARRAYS = {
+    **{oid + 1: oid for oid in RANGE_SUBTYPES},
+    6150: 4451, 6151: 4532, 6152: 4533, 6153: 4534, 6155: 4535, 6157: 4536, PLAIN_MULTIRANGE + 1: PLAIN_MULTIRANGE,
+}  # fmt: skip
+"""The element type, by type of arrays of ranges and multiranges."""
+_ARRAY_ELEMENT = {1231: NUMERIC_OID, 1187: INTERVAL_OID, 1270: TIMETZ_OID, **RANGE_ARRAYS}
+
+Restorer = Callable[[Any], Any]
+
+_SCALAR_RESTORERS: dict[int, Restorer] = {NUMERIC_OID: Decimal, INTERVAL_OID: Interval._make, TIMETZ_OID: tuple}
+
+
+def _value_restorer(type_oid: int) -> Restorer | None:
+    """What makes a value, not NULL and no array, of what msgpack gives back; None where that is the value."""
+    if type_oid in RANGE_SUBTYPES:
+        return _range_restorer(_value_restorer(RANGE_SUBTYPES[type_oid]))
+    if type_oid in MULTIRANGE_RANGES:
+        member = _range_restorer(_value_restorer(RANGE_SUBTYPES[MULTIRANGE_RANGES[type_oid]]))
+        return lambda value: tuple([member(item) for item in value])
+    return _SCALAR_RESTORERS.get(type_oid)
+
+
+def _range_restorer(bound: Restorer | None) -> Restorer:
+    if bound is None:
+        return Range._make
+
+    def restore_range(value: list[Any]) -> Range:
+        lower, upper, bounds = value
+        return Range(None if lower is None else bound(lower), None if upper is None else bound(upper), bounds)
+
+    return restore_range
+
+
+def _is_array(value: Any, element_oid: int) -> bool:
+    """Whether an item of an array is an array again, and not a value that is kept as one."""
+    if not isinstance(value, list):
+        return False
+    if element_oid in RANGE_SUBTYPES:
+        return not isinstance(value[-1], str)
+    if element_oid in MULTIRANGE_RANGES:
+        return bool(value) and not (value[0] and isinstance(value[0][-1], str))
+    return element_oid == NUMERIC_OID or not isinstance(value[0], int)
+
+
+def restorer(type_oid: int, fields: Sequence[Field] = ()) -> Restorer | None:
+    """What must be applied to a decoded value of this type, NULL too; None where msgpack gives it back as it was."""
+    type_oid = form_of(type_oid)
+    if type_oid == RECORD:
+        return _record_restorer(fields)
+    if type_oid == RECORDARRAY_OID:
+        return _records_restorer(_record_restorer(fields))
+    element = _ARRAY_ELEMENT.get(type_oid, 0)
+    restore = _value_restorer(element or type_oid)
+    if restore is None:
+        return None
+    if not element:
+        return lambda value: None if value is None else restore(value)
+
+    def restore_array(value: Any) -> Any:
+        if value is None:
+            return None
+        return [
+            None if item is None else restore_array(item) if _is_array(item, element) else restore(item)
+            for item in value
+        ]
+
+    return restore_array
+
+
+# ── composite values ────────────────────────────────────────────────────────────────────────────────────────────────
+# A record is the array of its attributes by number, like a row. An array of records comes with its shape, since both are arrays.
+
+
+def _record_restorer(fields: Sequence[Field]) -> Callable[[Any], Any]:
+    live = [(place, restorer(field.type, field.fields)) for place, field in enumerate(fields) if not field.dropped]
+    known = [field for field in fields if not field.dropped]
+    make = record_class(tuple([field.type for field in known]), tuple([field.name for field in known]))
+
+    def restore(value: Any) -> Any:
+        if value is None:
+            return None
+        count = len(value)  # attributes that were added later are missing
+        found = [(value[place] if place < count else None, function) for place, function in live]
+        return make([item if function is None or item is None else function(item) for item, function in found])
+
+    return restore
+
+
+def _records_restorer(restore: Callable[[Any], Any]) -> Callable[[Any], Any]:
+    def restore_records(value: Any) -> Any:
+        if value is None:
+            return None
+        shape, items = value
+        records = [restore(item) for item in items]
+        for length in reversed(shape[1:]):
+            records = [records[start : start + length] for start in range(0, len(records), length)]
+        return records
+
+    return restore_records
+
+
+def _storer(type_oid: int, fields: Sequence[Field]) -> Callable[[Any], Any] | None:
+    """What makes of a value what `restorer` reads; None where msgpack does."""
+    form = form_of(type_oid)
+    if form not in (RECORD, RECORDARRAY_OID):
+        return None
+    parts = [None if field.dropped else (_storer(field.type, field.fields) or _itself) for field in fields]
+    is_plain = all(part is _itself for part in parts)
+
+    def store(value: Any) -> Any:
+        if value is None or is_plain:
+            return value
+        items = iter(value)
+        return [None if part is None or (item := next(items)) is None else part(item) for part in parts]
+
+    def store_records(value: Any) -> Any:
+        if value is None:
+            return None
+        shape = [len(value)]
+        while value and isinstance(value[0], list):
+            shape.append(len(value[0]))
+            value = [item for part in value for item in part]
+        return [shape, [store(item) for item in value]]
+
+    return store_records if form == RECORDARRAY_OID else None if is_plain else store
+
+
+def _itself(value: Any) -> Any:
+    return value
+
+
+# ── rows ────────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def row_encoder(columns: Sequence[Column]) -> Callable[[Sequence[Any]], bytes]:
+    """A function from a table's row, by attribute number, to bytes that `table_decoder` reads."""
+    found = [(column.number - 1, _storer(column.type, column.fields)) for column in columns if column.fields]
+    storers = [(place, function) for place, function in found if function is not None]
+    if not storers:
+        return encode_row
+
+    def encode(row: Sequence[Any]) -> bytes:
+        values = list(row)
+        for place, function in storers:
+            values[place] = function(values[place])
+        return _encode(values)
+
+    return encode
+
+
+def table_decoder(columns: Sequence[Column]) -> Callable[[bytes], list[Any]]:
+    """A function from the stored bytes of a table's row to its values by attribute number."""
+    return row_decoder(
+        [column.type for column in columns],
+        [column.missing for column in columns],
+        [column.fields for column in columns],
+    )
+
+
+def heads_decoder(
+    columns: Sequence[Column], wanted: Collection[int]
+) -> Callable[[Sequence[bytes]], Iterable[Sequence[Any]]]:
+    """A function from many stored rows to their values up to the last wanted one. To pass over the others takes a fraction of what it takes to read them.
+
+    Args:
+        wanted: attribute numbers; what a row has of others before them is as it is stored.
+    """
+    columns = columns[: max(wanted, default=0)]
+    fields = [
+        (f"value{place}", Any, msgspec.field(default_factory=partial(_itself, value)))
+        for place, value in enumerate(values_added_later(columns))
+    ]
+    head: Any = msgspec.defstruct("Head", fields, array_like=True, gc=False)
+    decode = msgspec.msgpack.Decoder(list[head]).decode
+    restorers = [
+        (column.number - 1, restore)
+        for column in columns
+        if column.number in wanted and (restore := restorer(column.type, column.fields)) is not None
+    ]
+
+    def decode_heads(stored: Sequence[bytes]) -> Iterable[Sequence[Any]]:
+        heads = map(msgspec.structs.astuple, decode(_as_one_array(stored)))
+        if not restorers:
+            return heads
+        rows = [*map(list, heads)]
+        for place, restore in restorers:
+            for row in rows:
+                row[place] = restore(row[place])
+        return rows
+
+    return decode_heads
+
+
+def _as_one_array(stored: Sequence[bytes]) -> bytes:
+    """To decode it is one call, instead of as many as there are rows."""
+    return b"".join((_ARRAY_OF_MANY(0xDD, len(stored)), *stored))
+
+
+def values_added_later(columns: Sequence[Column]) -> list[Any]:
+    """What rows have in columns that did not exist when they were written, by attribute number - 1, as `decode_stored` would give it."""
+    return [None if column.missing is None else _decode(column.missing) for column in columns]
+
+
+def row_decoder(
+    type_oids: Sequence[int],
+    missing: Sequence[bytes | None],
+    fields: Sequence[Sequence[Field]] | None = None,
+) -> Callable[[bytes], list[Any]]:
+    """A function from stored bytes to the list of values, one for each attribute number.
+
+    Args:
+        type_oids: the columns' types by attribute number - 1.
+        missing: what a row written before the column existed reads as (`Column.missing`, one encoded value), or None.
+        fields: of composite types, `Column.fields`.
+    """
+    restorers = [
+        (index, function)
+        for index, oid in enumerate(type_oids)
+        if (function := restorer(oid, () if fields is None else fields[index])) is not None
+    ]
+    width = len(type_oids)
+    fill = [None if data is None else _decode(data) for data in missing]
+
+    def decode_restoring(data: bytes) -> list[Any]:
+        row: list[Any] = _decode(data)
+        if len(row) < width:
+            row.extend(fill[len(row) :])
+        for index, function in restorers:
+            row[index] = function(row[index])
+        return row
+
+    def decode_plain(data: bytes) -> list[Any]:
+        row: list[Any] = _decode(data)
+        if len(row) < width:
+            row.extend(fill[len(row) :])
+        return row
+
+    return decode_restoring if restorers else decode_plain
+
+
+def columns_decoder(
+    columns: Sequence[Column], numbers: Sequence[int], as_stored: Collection[int] = ()
+) -> Callable[[Sequence[bytes]], list[Sequence[Any]]]:
+    """A function from many stored rows to the values of some attributes, column by column. HOT: unloading a table.
+
+    Args:
+        columns: the table's, by attribute number.
+        numbers: of the attributes that are wanted.
+        as_stored: types whose values are wanted as msgpack has them: numeric is a text then.
+    """
+    width = len(columns)
+    fill = [None if column.missing is None else _decode(column.missing) for column in columns]
+    wanted = [
+        (
+            number - 1,
+            None
+            if (type_oid := columns[number - 1].type) in as_stored
+            else restorer(type_oid, columns[number - 1].fields),
+        )
+        for number in numbers
+    ]
+
+    def decode(stored: Sequence[bytes]) -> list[Sequence[Any]]:
+        rows: list[list[Any]] = _decode(_as_one_array(stored))
+        if set(map(len, rows)) != {width}:
+            for row in rows:
+                row.extend(fill[len(row) :])
+        found = list(zip(*rows, strict=True))
+        return [
+            found[place] if restore is None else [restore(value) for value in found[place]] for place, restore in wanted
+        ]
+
+    return decode
+
+
+def encode_value(value: Any, column: Column | None = None) -> bytes:
+    """One value, as `Column.missing` holds it; `column`: its own, which composite values ask for."""
+    store = _storer(column.type, column.fields) if column is not None else None
+    return _encode(value if store is None else store(value))

@@ -1,0 +1,202 @@
+"""What is kept of rows, of ranges and of whole columns: whoever reads gets what the journal says, at every snapshot, whatever was read and written before.
+
+Method: hypothesis makes histories of small, large and partial events and of reads between them, some of which go on while others write; a dict of all versions is the model.
+Pages, the cache and the recent versions are made tiny, so that all of them end and forget all the time. Another test shows that the cache is used at all.
+"""
+
+from __future__ import annotations
+
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from journal.event import Event, WriteKind
+from storage.cache import column_pages, index_pages, read_cache, recent_writes
+from storage.encoding import keys
+from storage.encoding.rows import decode_stored, encode_row
+from storage.mvcc import store as mvcc
+from storage.mvcc.store import VersionedStore
+from storage.view import View
+
+PLACES = [keys.prefix(1000, 0), keys.prefix(1000, 1)]
+GROUPS = [place + bytes([group]) for place in PLACES for group in (1, 2)]
+KEYS = [group + bytes([number]) for group in GROUPS for number in range(4)]
+ROWS = [b"", encode_row([1, "a", [None]]), encode_row([2]), encode_row([3, "b" * 50, None])]
+ADDED = [0, "added", None]
+WRITES = st.dictionaries(st.sampled_from(KEYS), st.sampled_from(ROWS), max_size=5)
+LIMITS = st.sampled_from([1, 2, 40])
+READS = st.lists(
+    st.one_of(
+        st.tuples(st.just("rows"), st.sampled_from(PLACES), st.none(), st.booleans(), LIMITS),
+        st.tuples(st.just("columns"), st.sampled_from([(0,), (1, 2), (0, 1)]), st.none(), st.booleans(), LIMITS),
+        st.tuples(st.just("range"), st.sampled_from([*PLACES, *GROUPS]), st.none(), st.booleans(), LIMITS),
+        st.tuples(st.just("range"), st.sampled_from(KEYS), st.sampled_from(KEYS), st.booleans(), LIMITS),
+    ),
+    max_size=8,
+)
+
+Versions = dict[bytes, list[tuple[int, bytes]]]
+
+
+def seen(versions: Versions, snapshot: int) -> dict[bytes, bytes]:
+    """The rows that a snapshot sees."""
+    found = {}
+    for key, held in versions.items():
+        newest = [value for written, value in held if written <= snapshot][-1:]
+        if newest and newest[0]:
+            found[key] = newest[0]
+    return found
+
+
+def reading(store: VersionedStore, read: Any, expected: dict[bytes, bytes], snapshot: int) -> Iterator[None]:
+    """Read something to its end, and pause wherever others may come in between."""
+    what, low, high, reverse, limit = read
+    found: list[Any] = []
+    if what == "rows":
+        wanted = sorted([key for key in KEYS if key.startswith(low)], reverse=reverse)
+        assert store.get_each(wanted, snapshot) == [expected.get(key) for key in wanted]
+        return
+    if what == "columns":
+        table = store.scan_columns(PLACES[0], keys.successor(PLACES[0]), snapshot, low, ADDED)
+        while not table.done:
+            found += table.fetch()
+            yield
+        rows = [decode_stored(expected[key]) for key in sorted(expected) if key.startswith(PLACES[0])]
+        rows = [[*row, *ADDED[len(row) :]] for row in rows]
+        assert found == [tuple([row[place] for place in low]) for row in rows]
+        return
+    high = keys.successor(low) if high is None else high
+    if low[: keys.PREFIX_LENGTH] != high[: keys.PREFIX_LENGTH] and high not in map(keys.successor, PLACES):
+        return  # nobody reads a range of two tables
+    scan = store.scan(low, high, snapshot, reverse=reverse)
+    while not scan.done:
+        pairs = scan.fetch(limit)
+        found += pairs
+        pairs.clear()  # what a reader does with his list is no concern of others
+        yield
+    assert found == sorted([pair for pair in expected.items() if low <= pair[0] < high], reverse=reverse)
+
+
+def read_all(store: VersionedStore, reads: list[Any], expected: dict[bytes, bytes], snapshot: int) -> None:
+    for read in reads:
+        for _ in reading(store, read, expected, snapshot):
+            pass
+
+
+@pytest.mark.long
+@settings(max_examples=60, deadline=None)
+@given(
+    history=st.lists(st.tuples(st.lists(WRITES, min_size=1, max_size=2), READS, READS), max_size=10),
+    older=st.integers(1, 5),
+    cache_bytes=st.sampled_from([1500, 1 << 20]),
+)
+def test_reads_are_right_whatever_was_read_before(
+    history: list[tuple[list[dict[bytes, bytes]], Any, Any]], older: int, cache_bytes: int
+) -> None:
+    with tempfile.TemporaryDirectory() as directory, pytest.MonkeyPatch.context() as patch:
+        for module, name, value in (
+            (recent_writes, "KEYS_MAX", 3), (recent_writes, "EVENT_WRITES_MAX", 3), (read_cache, "EVENT_WRITES_MAX", 3),
+            (column_pages, "PAGE_ROWS", 2), (index_pages, "PAGE_ROWS", 2), (mvcc, "NEAR_ROWS", 1), (column_pages, "COLUMN_BYTES_MAX", 60),
+        ):  # fmt: skip
+            patch.setattr(module, name, value)
+        view = View(Path(directory) / "view", cache_bytes=1 << 20, write_buffer_bytes=1 << 20)
+        view.store.cache.bytes_max = view.store.cache.column_bytes_max = cache_bytes
+        versions: Versions = {}
+        begun: list[tuple[int, Iterator[None]]] = []
+        for position, (parts, reads, old_reads) in enumerate(history, 1):
+            for part, writes in enumerate(parts):
+                changes = [
+                    (key, value, int(WriteKind.UPDATE if value else WriteKind.DELETE)) for key, value in writes.items()
+                ]
+                more = part < len(parts) - 1
+                view.apply(
+                    [Event(position, position * 10, position, (0, "", ""), [], [], part, more, [], False, changes)]
+                )
+                for key, value in writes.items():
+                    versions.setdefault(key, []).append((position * 10, value))
+                begun = [each for each in begun if next(each[1], each) is None]
+                read_all(view.store, reads, seen(versions, view.snapshot), view.snapshot)
+            past = max(0, position - older) * 10
+            read_all(view.store, old_reads, seen(versions, past), past)
+            read_all(view.store, reads, seen(versions, view.snapshot), view.snapshot)
+            now = view.snapshot
+            begun += [(now, reading(view.store, read, seen(versions, now), now)) for read in old_reads]
+            begun = [each for each in begun if next(each[1], each) is None]
+            view.settle(min([past, *[snapshot for snapshot, _ in begun]]), keys_max=1)
+        for _, each in begun:
+            for _ in each:
+                pass
+        begun.clear()
+        view.close()
+
+
+def test_what_was_read_is_not_asked_for_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(mvcc, "NEAR_ROWS", 1)
+    view = View(tmp_path / "view")
+    view.apply([Event(1, 10, 1, (0, "", ""), [], [], 0, False, [], False, [(key, ROWS[1], 0) for key in KEYS])])
+    view.close()
+    view = View(tmp_path / "view")  # which has nothing in memory
+    expected = dict.fromkeys(KEYS, ROWS[1])
+    reads = [
+        ("rows", PLACES[0], None, False, 0), ("range", GROUPS[2], None, False, 1), ("range", GROUPS[3], None, True, 1),
+        ("columns", (0, 1), None, False, 0), ("columns", (1, 2), None, False, 0),
+    ]  # fmt: skip
+    read_all(view.store, reads, expected, 10)
+    with monkeypatch.context() as patch:
+        patch.setattr(View, "written_database", lambda view: pytest.fail("RocksDB is asked"))
+        patch.setattr(view.store, "_iterator", None)
+        read_all(view.store, reads, expected, 10)
+    view.apply([Event(2, 20, 2, (0, "", ""), [], [], 0, False, [], False, [(KEYS[0], ROWS[2], 1), (KEYS[9], b"", 2)])])
+    expected[KEYS[0]] = ROWS[2]
+    del expected[KEYS[9]]
+    read_all(view.store, reads, expected, 20)
+    view.close()
+
+
+def test_a_table_is_read_to_its_end_behind_a_copy_of_the_process(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(column_pages, "PAGE_ROWS", 2)
+    view = View(tmp_path / "view")
+    view.apply([Event(1, 10, 1, (0, "", ""), [], [], 0, False, [], False, [(key, ROWS[1], 0) for key in KEYS])])
+    read = ("columns", (0, 1), None, False, 0)
+    expected = dict.fromkeys(KEYS, ROWS[1])
+    begun = reading(view.store, read, expected, 10)
+    next(begun)
+    assert not view.read_ahead()
+    kept = view.prepare_copy()
+    del begun, kept  # it goes on elsewhere
+    while view.read_ahead():
+        pass
+    with monkeypatch.context() as patch:
+        patch.setattr(View, "written_database", lambda view: pytest.fail("RocksDB is asked"))
+        read_all(view.store, [read], expected, 10)
+    view.close()
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+def test_who_reads_on_after_a_write_leaves_nothing_behind(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, reverse: bool
+) -> None:
+    """His iterator does not see what was written since it was made."""
+    monkeypatch.setattr(mvcc, "NEAR_ROWS", 1)
+    view = View(tmp_path / "view")
+    view.apply([Event(1, 10, 1, (0, "", ""), [], [], 0, False, [], False, [(key, ROWS[1], 0) for key in KEYS])])
+    expected = dict.fromkeys(KEYS, ROWS[1])
+    read = ("range", PLACES[1], None, reverse, 1)
+    first = reading(view.store, read, expected, 10)
+    for _ in range(3):
+        next(first)
+    written = {KEYS[8 if reverse else -1]: ROWS[2]}
+    view.apply([Event(2, 20, 2, (0, "", ""), [], [], 0, False, [], False, [(*next(iter(written.items())), 1)])])
+    assert next(first, "ended") is None
+    for _ in first:
+        pass
+    for direction in (False, True):
+        read_all(view.store, [("range", PLACES[1], None, direction, 40)], expected | written, 20)
+    view.close()

@@ -1,0 +1,59 @@
+"""A catalog that was made from another one is like one that was made at once.
+
+Method: random changes, each catalog from the one before; all look-ups are compared with those of a catalog of the same objects.
+"""
+
+from __future__ import annotations
+
+import random
+
+from storage.catalog.bootstrap import bootstrap_catalog
+from storage.catalog.objects import (
+    FIRST_TEMPORARY_OID,
+    PUBLIC_OID,
+    Catalog,
+    CatalogObject,
+    Publication,
+    Schema,
+    Sequence,
+    Table,
+    View,
+)
+
+
+def _made(oid: int, name: str, choice: random.Random) -> CatalogObject:
+    match choice.randrange(12):
+        case 0:
+            return Schema(oid=oid, name=name)
+        case 1:
+            return Publication(oid=oid, name=name)
+        case 2:
+            return Schema(oid=FIRST_TEMPORARY_OID, name="pg_temp_1")
+        case 3 | 4:
+            return View(oid=oid, name=name, schema=PUBLIC_OID, columns=(), query="", type=oid + 1)
+        case 5 | 6:
+            return Sequence(oid=oid, name=name, schema=PUBLIC_OID, type=20)
+    return Table(oid=oid, name=name, schema=PUBLIC_OID, storage=oid, columns=(), type=oid + 1)
+
+
+def test_changed_catalogs_find_the_same() -> None:
+    choice = random.Random(1)
+    catalog = bootstrap_catalog()
+    for version in range(1, 2000):
+        changed: dict[int, CatalogObject | None] = {}
+        for _ in range(choice.randint(1, 3)):
+            oid = 20_000 + 10 * choice.randrange(30)
+            before = catalog.objects.get(oid)
+            if before is not None and choice.random() < 0.4:
+                changed[oid] = None
+            else:
+                item = _made(oid, before.name if before is not None else f"n{oid}", choice)
+                changed[item.oid] = item
+        catalog = catalog.replace(changed, version)
+        whole = Catalog(dict(catalog.objects), version)
+        for name in Catalog.__slots__:
+            if name != "_row_types":
+                assert getattr(catalog, name) == getattr(whole, name), name
+        for item in catalog.objects.values():
+            if isinstance(item, Table | View):
+                assert catalog.relation_of_type(item.type) is item

@@ -1,0 +1,55 @@
+"""OIDs of user types tell what values are kept as, and nothing else of the OID does."""
+
+from __future__ import annotations
+
+import pytest
+
+from storage.catalog import type_oids
+from storage.catalog.objects import FIRST_TEMPORARY_OID, FIRST_USER_OID
+
+NUMERIC, NUMERICARRAY, VARCHAR, TEXTARRAY = 1700, 1231, 1043, 1009
+
+
+def test_form_is_that_of_the_values() -> None:
+    oid = type_oids.type_oid(NUMERIC, 7)
+    assert type_oids.form_of(oid) == NUMERIC
+    assert type_oids.number_of(oid) == 7
+    array = type_oids.array_of(oid)
+    assert type_oids.form_of(array) == NUMERICARRAY
+    assert type_oids.element_of(array) == oid
+
+
+def test_types_over_other_types_are_kept_like_them() -> None:
+    enum = type_oids.type_oid(type_oids.ENUM, 1)
+    over_enum = type_oids.type_oid(enum, 2)
+    assert type_oids.holds_labels(over_enum)
+    assert type_oids.form_of(over_enum) == type_oids.TEXT
+    over_array = type_oids.type_oid(TEXTARRAY, 3)
+    assert type_oids.form_of(over_array) == TEXTARRAY
+    assert type_oids.element_of(over_array) == type_oids.array_of(over_array) == 0
+    assert not type_oids.holds_labels(type_oids.type_oid(VARCHAR, 4))
+
+
+@pytest.mark.parametrize("oid", [0, NUMERIC, FIRST_USER_OID, 70_000_000, 2**31, 2**32 - 1])
+def test_other_oids_are_their_own_form(oid: int) -> None:
+    assert type_oids.form_of(oid) == oid
+    assert not type_oids.is_user_type(oid)
+    assert not type_oids.element_of(oid)
+
+
+def test_oids_fit_signed_integers() -> None:
+    """Some drivers read them as such."""
+    last = type_oids.type_oid(5069, type_oids.NUMBER_MAX)
+    assert type_oids.array_of(last) < 2**31
+
+
+def test_types_without_a_form_are_refused() -> None:
+    with pytest.raises(KeyError):
+        type_oids.type_oid(600, 1)
+
+
+def test_what_is_temporary_is_no_such_type() -> None:
+    for oid in (FIRST_TEMPORARY_OID, FIRST_TEMPORARY_OID + 77_777_777):
+        assert not type_oids.is_user_type(oid)
+        assert type_oids.form_of(oid) == oid
+        assert not type_oids.element_of(oid)

@@ -1,0 +1,157 @@
+"""A replica and its view: rows of large transactions are in the view before their event.
+
+Goal: others' commits wait neither for the rows nor for the event log; the view is the replay of the log in every case: also where the
+transaction was given up or lost, had nothing but locks, began before the view was there, or the node ended in the middle.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from journal.adjudication import early_apply
+from journal.event import LockStrength, Outcome, Proposal, Write
+from journal.runtime.replica import Replica, ReplicaSettings
+from journal.runtime.simulated import SimulatedDisk
+from storage.encoding import keys
+from storage.mvcc import staged_writes
+from storage.view import View, compare, replay
+from tests.journal.cluster import run, simulated
+
+PREFIX = keys.prefix(1000, 0)
+ROWS = 400
+SETTINGS = ReplicaSettings(directory="/j", entry_bytes_max=4 << 10, event_segment_bytes=32 << 10)
+
+
+@pytest.fixture(autouse=True)
+def small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(early_apply, "ROWS_PER_STEP", 7)
+    monkeypatch.setattr(staged_writes, "ROWS_PER_STEP", 7)
+    monkeypatch.setattr(View, "_is_known", lambda view, prefix: True)  # the table was there before
+
+
+def rows(value: bytes, kind: int = 0, count: int = ROWS) -> list[Write]:
+    """Every hundredth value travels in five pieces."""
+    sizes = [9999 if number % 100 == 50 else 20 for number in range(count)]
+    return [(PREFIX + b"%05d" % number, value * size, kind) for number, size in enumerate(sizes)]
+
+
+async def started(disk: SimulatedDisk, path: Path) -> tuple[Replica, View]:
+    replica = Replica(simulated(disk), SETTINGS)
+    await replica.start()
+    view = View(path)
+    replica.subscribe(view.apply, view.frontier.position, view)
+    return replica, view
+
+
+def check(replica: Replica, view: View, path: Path) -> None:
+    assert view.frontier.position == replica.frontier.position
+    replayed = replay(replica.events.read(1), path)
+    for snapshot in (view.snapshot, view.snapshot - 1):
+        found = [view.store.get(PREFIX + b"%05d" % number, snapshot) for number in range(ROWS)]
+        assert found == [replayed.store.get(PREFIX + b"%05d" % number, snapshot) for number in range(ROWS)]
+    while view.move():
+        pass
+    assert compare(view, replayed) == []
+    replayed.close()
+    for _ in replica.events.verify():
+        pass
+
+
+def test_while_the_view_is_behind_only_large_transactions_wait(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def work() -> None:
+        replica, view = await started(SimulatedDisk(), tmp_path / "view")
+        monkeypatch.setattr(View, "is_behind", True)
+        large = asyncio.ensure_future(replica.propose_large(Proposal(1, 0), [rows(b"a")]))
+        for number in range(2, 9):
+            assert (await replica.submit(Proposal(number, 0, [(PREFIX + b"other%d" % number, b"", 0)]))).committed
+        assert not large.done()
+        monkeypatch.setattr(View, "is_behind", False)
+        assert (await large).committed
+        check(replica, view, tmp_path / "replay")
+        await replica.stop()
+        view.close()
+
+    run(work())
+
+
+def test_others_commit_before_the_rows_are_in_their_place(tmp_path: Path) -> None:
+    async def work() -> None:
+        replica, view = await started(SimulatedDisk(), tmp_path / "view")
+        first = await replica.propose_large(Proposal(1, 0), [rows(b"a")])
+        assert first.committed
+        assert view.snapshot == first.commit_ts
+        assert [view.store.get(key, first.commit_ts) for key, _, _ in rows(b"")] == [
+            value for _, value, _ in rows(b"a")
+        ]
+        assert view.store.get(PREFIX + b"00399", first.commit_ts - 1) is None
+        assert view.store.layers  # the verdict did not wait for that,
+        assert replica.events.large_behind  # nor for this
+        others = [
+            await replica.submit(Proposal(number, first.commit_ts, [(PREFIX + b"%05d" % number, b"other", 1)]))
+            for number in range(2, 6)
+        ]
+        assert all(verdict.committed for verdict in others)
+        # The keys of a large transaction are judged like any others.
+        assert (await replica.submit(Proposal(9, 0, [(PREFIX + b"00300", b"", 2)]))).winner == 1
+        lost = await replica.propose_large(Proposal(10, first.commit_ts), [rows(b"b", 1)])
+        assert (lost.outcome, lost.winner) == (Outcome.CONFLICT, 2)
+        again = await replica.propose_large(
+            Proposal(11, view.snapshot, [(PREFIX + b"00007", b"last", 1)]), [rows(b"c", 1)]
+        )
+        assert again.committed
+        assert view.store.get(PREFIX + b"00007", view.snapshot) == b"last"
+        check(replica, view, tmp_path / "replay")
+        await replica.stop()
+        view.close()
+
+    run(work())
+
+
+def test_given_up_and_without_rows(tmp_path: Path) -> None:
+    async def work() -> None:
+        replica, view = await started(SimulatedDisk(), tmp_path / "view")
+        large = replica.begin_large(1, 0)
+        assert await large.add(rows(b"a"))
+        large.abandon()
+        large = replica.begin_large(2, 0)
+        assert await large.add([], [(key, int(LockStrength.EXCLUSIVE)) for key, _, _ in rows(b"")])
+        assert (await large.commit(Proposal(2, 0))).committed
+        assert view.store.get(PREFIX + b"00000", view.snapshot) is None
+        for _ in range(1000):
+            await asyncio.sleep(0)  # whatever was begun has ended
+        assert not [key for key, _ in view.written_database().items() if key.startswith(staged_writes.LAYERS_PREFIX)]
+        check(replica, view, tmp_path / "replay")
+        await replica.stop()
+        view.close()
+
+    run(work())
+
+
+@pytest.mark.parametrize("commits_before", [True, False])
+def test_a_node_that_ends_in_between(tmp_path: Path, commits_before: bool) -> None:
+    """Its view was told of some fragments only, or has rows that are not in their place."""
+    disk = SimulatedDisk()
+
+    async def work() -> None:
+        replica, view = await started(disk, tmp_path / "view")
+        large = replica.begin_large(1, 0)
+        assert await large.add(rows(b"a")[:200])
+        if commits_before:
+            assert (await large.commit(Proposal(1, 0))).committed
+        count = large._number
+        await replica.stop()
+        view.close()
+        replica, view = await started(disk, tmp_path / "view")
+        if not commits_before:
+            assert view.frontier.position == 0
+            assert (await replica.submit(Proposal(1, 0, fragments=count))).committed
+        found = [view.store.get(key, view.snapshot) for key, _, _ in rows(b"", count=200)]
+        assert found == [value for _, value, _ in rows(b"a", count=200)]
+        check(replica, view, tmp_path / "replay")
+        await replica.stop()
+        view.close()
+
+    run(work())

@@ -1,0 +1,218 @@
+"""All that a view does to be quick, at the same time: every read gives what the journal says.
+
+Each shortcut has tests of its own. They cannot see what one does to another: a scan once remembered where a queue began, found nothing there after its
+rows had been put aside, and from then on began at the first key of the view, in other tables.
+
+Method: a seed makes a history of small, partial and staged events in three neighbouring places, and between them the view's own work and reads that go on
+while others write. A dict of all versions is the model. Every threshold is tiny, and the test fails if a shortcut was never taken.
+"""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from journal.event import Event, Write, WriteKind
+from storage.cache import column_pages, index_pages, read_cache, recent_writes, tombstone_skip
+from storage.encoding import keys
+from storage.encoding.rows import decode_stored, encode_row
+from storage.mvcc import scans, staged_writes
+from storage.mvcc import store as mvcc
+from storage.view import View
+from tests.soak import SOAK
+from tests.storage.cache.test_read_cache import Versions, seen
+
+TABLES = [keys.prefix(1000, 0), keys.prefix(1001, 0)]
+PLACES = [*TABLES, keys.prefix(1001, 1)]
+GROUPS = [place + bytes([group]) for place in PLACES for group in (1, 2)]
+KEYS = [group + bytes([number]) for group in GROUPS for number in range(5)]
+
+TINY = (
+    (recent_writes, "KEYS_MAX", 4), (recent_writes, "EVENT_WRITES_MAX", 5), (read_cache, "EVENT_WRITES_MAX", 5), (tombstone_skip, "EVENT_WRITES_MAX", 12),
+    (tombstone_skip, "DELETED_MIN", 1), (tombstone_skip, "STARTS_MAX", 3), (column_pages, "PAGE_ROWS", 2), (index_pages, "PAGE_ROWS", 2), (staged_writes, "ROWS_PER_STEP", 2),
+    (mvcc, "NEAR_ROWS", 1), (scans, "SKIP_LIMIT", 2), (scans, "TOMBSTONE_LIMIT", 2), (scans, "LAYER_STEPS", 2),
+)  # fmt: skip
+
+
+class History:
+    """One view, and what it should hold."""
+
+    def __init__(self, seed: int, path: Path) -> None:
+        self.random = random.Random(seed)
+        self.view = View(path, cache_bytes=1 << 20, write_buffer_bytes=1 << 20)
+        self.versions: Versions = {}
+        self.reads: list[tuple[int, Iterator[None]]] = []
+        self.met: Counter[str] = Counter()
+
+    def _writes(self) -> list[Write]:
+        """Of a few keys anywhere, or of all in a range, which are deleted more often than not: tables become empty."""
+        rows, chance = seen(self.versions, self.view.snapshot), self.random
+        chosen, deleted = chance.sample(KEYS, chance.randint(1, 4)), 0.4
+        if chance.random() < 0.3:
+            low = chance.choice([*PLACES, *GROUPS])
+            chosen, deleted = [key for key in KEYS if key.startswith(low)], chance.choice([0.0, 1.0, 1.0])
+        writes: list[Write] = []
+        for key in chosen:
+            if chance.random() >= deleted:
+                value = encode_row([key, self.view.frontier.position])
+                writes.append((key, value, int(WriteKind.UPDATE if key in rows else WriteKind.INSERT)))
+            elif key in rows:
+                writes.append((key, b"", int(WriteKind.DELETE)))
+        return writes
+
+    def commit(self) -> None:
+        view, writes = self.view, self._writes()
+        position = view.frontier.position + 1
+
+        def part(number: int, more: bool, its_writes: list[Write]) -> Event:
+            return Event(position, position * 10, position, (0, "", ""), [], [], number, more, [], False, its_writes)
+
+        way = self.random.choice(["small"] * 8 + ["parts", "staged", "given up"]) if len(writes) > 1 else "small"
+        if way == "small":
+            view.apply([part(0, False, writes)])
+        elif way == "parts":
+            view.apply([part(0, True, writes[:-1])])
+            self.read()
+            view.apply([part(1, False, writes[-1:])])
+        else:
+            view.stage(position, writes[:-1])
+            self.read()
+            if way == "given up":
+                view.unstage(position)
+                return
+            view.publish(part(1, False, writes[-1:]))
+        for key, value, _ in writes:
+            self.versions.setdefault(key, []).append((position * 10, value))
+
+    def tidy(self) -> None:
+        """What a node does when others leave it time."""
+        view, chance = self.view, self.random
+        oldest = min([view.snapshot + 1, *[snapshot for snapshot, _ in self.reads]])
+        view.move()
+        view.settle(oldest, keys_max=chance.choice([1, 100]))
+        if chance.random() < 0.2:
+            view.collect(oldest - chance.choice([0, 50]), keys_max=chance.choice([1, 100]))
+        if chance.random() < 0.2:
+            view.prepare_copy()
+        view.read_ahead()
+
+    def read(self) -> None:
+        """Begin a read, and have some of those that are under way go on."""
+        view, chance = self.view, self.random
+        snapshot = view.snapshot
+        if chance.random() < 0.3:
+            snapshot = max(view.horizon, snapshot - 10 * chance.randrange(8))
+        self.reads.append((snapshot, self._reading(snapshot)))
+        for _ in range(chance.choice([1, 30, 30])):
+            self.reads = [each for each in self.reads if next(each[1], each) is None]
+        store = view.store
+        self.met.update(fronts=len(store.fronts.starts), layers=len(store.layers), pages=store.cache.column_bytes)
+        self.met.update(past=snapshot < store.settled_us, collected=view.horizon)
+
+    def _reading(self, snapshot: int) -> Iterator[None]:
+        store, chance, rows = self.view.store, self.random, seen(self.versions, snapshot)
+        found: list[Any] = []
+        what = chance.choice(["points", "columns", "range", "range", "range"])
+        if what == "points":
+            place = chance.choice(PLACES)
+            wanted = chance.sample([key for key in KEYS if key.startswith(place)], 6)
+            expected = [rows.get(key) for key in wanted]
+            known = store.get_known(wanted, snapshot)
+            assert known == expected[: len(known)]
+            if chance.random() < 0.5:
+                assert store.get_each(wanted, snapshot) == expected
+            for get in (store.get, store.get_joined):
+                assert [get(key, snapshot) for key in wanted] == expected
+        elif what == "columns":
+            low, places = chance.choice(TABLES), chance.choice([(0,), (1,), (0, 1)])
+            table = store.scan_columns(low, keys.successor(low), snapshot, places, [None, None])
+            while not table.done:
+                found += table.fetch()
+                yield
+            values = [decode_stored(rows[key]) for key in sorted(rows) if key.startswith(low)]
+            assert found == [tuple([row[place] for place in places]) for row in values]
+        else:
+            low = chance.choice([*PLACES, *PLACES, *GROUPS, *chance.sample(KEYS, 3)])
+            ends = [key for key in KEYS if key > low and key.startswith(low[: keys.PREFIX_LENGTH])]
+            high = chance.choice(ends) if ends and chance.random() < 0.3 else keys.successor(low)
+            reverse, limit = chance.random() < 0.3, chance.choice([1, 2, 40])
+            scan = chance.choice([store.scan, store.scan_apart])(low, high, snapshot, reverse=reverse)
+            while not scan.done:
+                found += scan.fetch(limit)
+                yield
+            assert found == sorted([pair for pair in rows.items() if low <= pair[0] < high], reverse=reverse)
+
+
+@pytest.mark.parametrize("seed", range(400 if SOAK else 8))
+def test_every_read_gives_what_the_journal_says(seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for module, name, value in TINY:
+        monkeypatch.setattr(module, name, value)
+    monkeypatch.setattr(View, "_is_known", lambda view, prefix: True)
+    history = History(seed, tmp_path / "view")
+    try:
+        for _ in range(2500):
+            history.random.choice([history.commit, history.tidy, history.tidy, *[history.read] * 4])()
+    finally:
+        history.reads.clear()
+        history.view.close()
+    assert +history.met == history.met, "a shortcut was never taken"
+    assert len(history.met) == 5
+
+
+def _event(position: int, writes: list[Write], part: int = 0) -> Event:
+    return Event(position, position * 10, position, (0, "", ""), [], [], part, False, [], False, writes)
+
+
+def _rest(scan: mvcc.StoredScan) -> list[bytes]:
+    found = []
+    while not scan.done:
+        found += [key for key, _ in scan.fetch(100)]
+    return found
+
+
+def test_an_emptied_queue_has_no_rows_of_other_tables(tmp_path: Path) -> None:
+    view = View(tmp_path / "view")
+    jobs = [TABLES[1] + bytes([number]) for number in range(2 * tombstone_skip.DELETED_MIN)]
+    view.apply([_event(1, [(key, b"row", int(WriteKind.INSERT)) for key in (KEYS[0], *jobs)])])
+    view.apply([_event(2, [(key, b"", int(WriteKind.DELETE)) for key in jobs])])
+    for _ in range(3):
+        assert _rest(view.store.scan(TABLES[1], keys.successor(TABLES[1]), 20)) == []
+        view.settle(21)
+    assert view.store.fronts.starts
+    view.close()
+
+
+def test_a_long_scan_does_not_see_a_loaded_row_that_was_deleted_before_it_began(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(View, "_is_known", lambda view, prefix: True)
+    view = View(tmp_path / "view")
+    view.stage(1, [(key, b"row", int(WriteKind.INSERT)) for key in KEYS[:3]])
+    view.publish(_event(1, [], part=1))
+    view.apply([_event(2, [(KEYS[1], b"", int(WriteKind.DELETE))])])
+    scan = view.store.scan(TABLES[0], keys.successor(TABLES[0]), 20)
+    while view.move():
+        pass
+    assert view.settle(21)
+    assert _rest(scan) == [KEYS[0], KEYS[2]]
+    del scan
+    view.close()
+
+
+def test_a_layer_that_has_all_further_rows_does_not_show_those_that_it_deletes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(View, "_is_known", lambda view, prefix: True)
+    view = View(tmp_path / "view")
+    rows = [TABLES[0] + bytes([number]) for number in range(5)]
+    view.stage(1, [(key, b"", WriteKind.DELETE) if key == rows[3] else (key, b"row", WriteKind.INSERT) for key in rows])
+    view.publish(_event(1, [], part=1))
+    scan = view.store.scan_apart(TABLES[0], keys.successor(TABLES[0]), 10)
+    assert [key for key, _ in scan.fetch(1)] + _rest(scan) == [*rows[:3], rows[4]]
+    del scan
+    view.close()
