@@ -32,8 +32,8 @@ lint: $(VENV)/.test-ready
 
 # For after every change: all tests of these folders but those marked `long`. What is slowest is shown at the end: if that is more than a
 # second, it wants the mark.
-CHECKED := tests/test_layering.py tests/journal tests/storage tests/frontend/types tests/frontend/functions tests/frontend/sql \
-	tests/frontend/system tests/frontend/wire tests/compat/test_sql.py tests/compat/test_later.py
+CHECKED := tests/test_layering.py tests/journal tests/storage tests/frontend/types tests/frontend/sql/functions tests/frontend/sql \
+	tests/frontend/sql/system_catalog tests/frontend/wire tests/compat/test_sql.py tests/compat/test_later.py
 
 check: lint
 	$(BIN)/python -m pytest -n 2 --dist loadgroup -m 'not long' --durations=5 --durations-min=1 $(CHECKED)

@@ -15,19 +15,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
 from deploy.config import Config, ConfigError
-from frontend.memberships import roles_of
-from frontend.parameters.settings import TOKENS_VALID_FROM
-from frontend.session.clock import postgres_now
-from frontend.session.identity import password_expired
-from frontend.wire.access_rules import (
-    FILE_BYTES_MAX,
-    AccessRule,
-    FaultyLine,
-    NameMapping,
-    parse_mappings,
-    parse_rules,
-)
-from frontend.wire.admission import ALWAYS_SCRAM, LOOPBACK_TRUST, Access
+from frontend.access.memberships import roles_of
+from frontend.session.state.clock import postgres_now
+from frontend.session.state.identity import password_expired
+from frontend.settings.settings import TOKENS_VALID_FROM
+from frontend.wire.auth.admission import ALWAYS_SCRAM, LOOPBACK_TRUST, Access
+from frontend.wire.auth.hba import FILE_BYTES_MAX, AccessRule, FaultyLine, NameMapping, parse_mappings, parse_rules
 from storage.view import View
 
 if TYPE_CHECKING:
@@ -37,7 +30,7 @@ Entry = TypeVar("Entry", AccessRule, NameMapping)
 
 
 class CatalogRoles:
-    """`frontend.wire.admission.Roles`: those that this node knows of."""
+    """`frontend.wire.auth.admission.Roles`: those that this node knows of."""
 
     def __init__(self, view: View) -> None:
         self._view = view
@@ -115,7 +108,7 @@ def read_mappings(config: Config) -> list[NameMapping | FaultyLine]:
 def _token_keys(config: Config) -> Sequence[Ed25519PublicKey]:
     if not config.token_keys_file:
         return ()
-    from frontend.wire.tokens import load_public_keys  # few nodes need it
+    from frontend.wire.auth.tokens import load_public_keys  # few nodes need it
 
     try:
         return load_public_keys(Path(config.token_keys_file))

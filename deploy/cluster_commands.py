@@ -152,7 +152,7 @@ def _life(text: str) -> int:
 def token(role: str, seconds: int, key: Path, cluster: str) -> None:
     """Print a token: the password of a role for a short time, where the access rules say `token`."""
     from deploy.certificates import load_token_key
-    from frontend.wire.tokens import LIFE_SECONDS_MAX, sign
+    from frontend.wire.auth.tokens import LIFE_SECONDS_MAX, sign
 
     if seconds > LIFE_SECONDS_MAX:
         raise click.BadParameter(

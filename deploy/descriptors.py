@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import resource
 
-from frontend.http import port
+from frontend.http import lazy_listener
 from journal.raft import listener
 
 _UNLIMITED = 1 << 20
@@ -36,4 +36,4 @@ def strangers_max(limit: int) -> int:
 
 def clients_max(limit: int) -> int:
     """How many authenticated clients there may be, as far as descriptors go."""
-    return limit // 2 - strangers_max(limit) - port.COUNT_MAX - listener.STRANGERS_MAX
+    return limit // 2 - strangers_max(limit) - lazy_listener.COUNT_MAX - listener.STRANGERS_MAX

@@ -1,4 +1,4 @@
-"""All that the HTTP port serves, put together. Loaded with the first visitor (`frontend.http.port`)."""
+"""All that the HTTP port serves, put together. Loaded with the first visitor (`frontend.http.lazy_listener`)."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from typing import Protocol
 from deploy import VERSION, metrics
 from deploy.control import Control
 from deploy.orders import Orders
+from frontend.access.memberships import LoggedIn
 from frontend.http.app import HttpServer, NodeState
-from frontend.http.login import Login
+from frontend.http.auth import Login
 from frontend.http.streams import StreamDoor
-from frontend.memberships import LoggedIn
-from frontend.wire.admission import Admission
+from frontend.wire.auth.admission import Admission
 from frontend.wire.cancellation import CancelRegistry
 from frontend.wire.tls import ServerTls
 from storage.view import View

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from typing import Any
 
-from frontend.gateway.shared import Foresee
+from frontend.gateway.node_state import Foresee
 from journal.event import Proposal, Verdict
 from journal.proposals.large_transaction import Chunk
 from journal.proposals.retry import retrying
@@ -14,7 +14,7 @@ from journal.runtime.replica import Replica
 
 
 class JournalAdapter:
-    """`frontend.gateway.shared.Journal` on a replica of the same process.
+    """`frontend.gateway.node_state.Journal` on a replica of the same process.
 
     Args:
         patient: propose again what was refused because the leadership was changing (`journal.proposals.retry`).
@@ -26,7 +26,7 @@ class JournalAdapter:
         self._tasks: set[asyncio.Task[None]] = set()
 
     def propose_large(self, proposal: Proposal, chunks: Iterator[Chunk], callback: Callable[[Verdict], None]) -> None:
-        """See frontend.gateway.shared.Journal."""
+        """See frontend.gateway.node_state.Journal."""
 
         async def commit() -> None:
             callback(await self._replica.propose_large(proposal, _breathing(chunks)))
@@ -35,11 +35,11 @@ class JournalAdapter:
 
     @property
     def foresee(self) -> Foresee:
-        """See frontend.gateway.shared.Journal."""
+        """See frontend.gateway.node_state.Journal."""
         return self._replica.machine.adjudicator.foresee
 
     def resolve(self, txid: int, callback: Callable[[str], None]) -> None:
-        """See frontend.gateway.shared.Journal."""
+        """See frontend.gateway.node_state.Journal."""
 
         async def ask() -> None:
             callback((await self._replica.resolve(txid)).value)
@@ -58,14 +58,14 @@ class JournalAdapter:
 
 
 class HistoryAdapter:
-    """`frontend.gateway.shared.History` from the event log and the replica of the same process."""
+    """`frontend.gateway.node_state.History` from the event log and the replica of the same process."""
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self.closed_us = replica.reads.closed_now_us
 
     def commit_ts(self, position: int) -> int | None:
-        """See frontend.gateway.shared.History."""
+        """See frontend.gateway.node_state.History."""
         try:
             return next(self._replica.events.read(position)).commit_ts
         except IndexError:

@@ -24,15 +24,15 @@ from prometheus_client.registry import Collector
 
 from deploy.backup.record import BackupRecord, read_record
 from deploy.certificates import certificates_end
-from frontend.session.client import clients_of
-from frontend.wire.messages import errors_sent
+from frontend.session.state.client import clients_of
+from frontend.wire.codec.messages import errors_sent
 from journal.histogram import Histogram
 
 if TYPE_CHECKING:
     from deploy.config import Config
     from deploy.loop_waiting import LoopWaiting
     from deploy.retention import Kept, Retention
-    from frontend.gateway.shared import Gateway
+    from frontend.gateway.node_state import Gateway
     from journal.runtime.replica import Replica
     from journal.runtime.report import MemberReport
 

@@ -57,27 +57,27 @@ from deploy.readiness import Readiness
 from deploy.reads import ReplicaReads
 from deploy.retention import Limits, Retention
 from deploy.status import NodeStatus, cluster_status, utc_text
-from frontend import heavy
-from frontend.gateway.analyzing import Analyst
-from frontend.gateway.shared import Gateway
-from frontend.http import port
-from frontend.memberships import LoggedIn
-from frontend.offload.copies import Copies
+from frontend.access.memberships import LoggedIn
+from frontend.evaluation import large_values
+from frontend.evaluation.strong_reads import LocalReads, StrongReads
+from frontend.gateway.auto_analyze import Analyst
+from frontend.gateway.node_state import Gateway
+from frontend.http import lazy_listener
 from frontend.offload.watchdog import Watchdog
-from frontend.parameters.settings import with_unit
-from frontend.reads import LocalReads, StrongReads
-from frontend.session.client import clients_of
-from frontend.session.clock import postgres_now
-from frontend.session.deadlocks import end_deadlocks
-from frontend.session.departures import end_homeless
-from frontend.session.opening import open_session
+from frontend.offload.worker_pool import Copies
+from frontend.session.protocol.deadlocks import end_deadlocks
+from frontend.session.protocol.dropped_databases import end_homeless
+from frontend.session.protocol.startup import open_session
+from frontend.session.state.client import clients_of
+from frontend.session.state.clock import postgres_now
+from frontend.settings.settings import with_unit
 from frontend.stream import webhooks
 from frontend.stream.retention import SlotRetention
 from frontend.stream.slots import PROGRESS_SECONDS, SLOTS_MAX
 from frontend.stream.tail import Tail
-from frontend.wire.admission import Admission
+from frontend.wire.auth.admission import Admission
 from frontend.wire.cancellation import CancelRegistry
-from frontend.wire.limits import WireLimits
+from frontend.wire.codec.limits import WireLimits
 from frontend.wire.listener import Listener
 from frontend.wire.session_contract import Startup
 from frontend.wire.tls import ServerTls, load_server_tls
@@ -214,7 +214,7 @@ class Node:
         checkpoints = Checkpoints(self.view, directory) if self.view is not None else None
         control = Control(self.replica, directory, config.cluster if config.members else "", checkpoints, self._picture)
         with _naming("http_port", config.http_port):
-            sockets = await port.listen(config.http_host, config.http_port)
+            sockets = await lazy_listener.listen(config.http_host, config.http_port)
         self.http_port = sockets[0].getsockname()[1]
         self._closing.push_async_callback(self._close_http, sockets)
         self._spawn(self._serve_http(sockets, control))
@@ -382,8 +382,8 @@ class Node:
             transaction_ids=self.replica.transaction_ids,
         )
         if copies.enabled:
-            heavy.guard_loop(leave=copies.leave)
-        self._closing.callback(heavy.release_loop)
+            large_values.guard_loop(leave=copies.leave)
+        self._closing.callback(large_values.release_loop)
         return copies
 
     def _watch(self, copies: Copies) -> Watchdog:
@@ -395,8 +395,8 @@ class Node:
         return watchdog
 
     async def _serve_http(self, sockets: list[socket.socket], control: Control) -> None:
-        """From the first visitor on (`frontend.http.port`)."""
-        await port.first_visitor(sockets)
+        """From the first visitor on (`frontend.http.lazy_listener`)."""
+        await lazy_listener.first_visitor(sockets)
         await _load("deploy.http_side")
         from deploy.http_side import HttpSide
 
@@ -413,8 +413,8 @@ class Node:
         """From the first one on that there is."""
         while not any(slot.plugin == webhooks.PLUGIN for slot in gateway.slots.all()):  # noqa: ASYNC110 - nobody tells of it
             await asyncio.sleep(PROGRESS_SECONDS)
-        await _load("frontend.http.couriers")
-        from frontend.http.couriers import Couriers
+        await _load("frontend.http.webhook_delivery")
+        from frontend.http.webhook_delivery import Couriers
 
         await Couriers(gateway, tail, VERSION, self._is_in_charge).run()
 

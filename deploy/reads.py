@@ -1,4 +1,4 @@
-"""Strong reads of a member: `frontend.reads.StrongReads` over the journal.
+"""Strong reads of a member: `frontend.evaluation.strong_reads.StrongReads` over the journal.
 
     local    this node leads with a lease: what is committed is known here; waits for nothing but its own applying
     index    the leader is asked how far, one question for all who wait (`Reads.barrier`)
@@ -22,7 +22,7 @@ import asyncio
 from typing import Literal
 
 from frontend.errors import SqlError
-from frontend.reads import BarrierDone
+from frontend.evaluation.strong_reads import BarrierDone
 from journal.environment import WallClock
 from journal.event import Verdict
 from journal.runtime.reads import Reads
@@ -34,7 +34,7 @@ Path = Literal["local", "index", "clock"]
 
 
 class ReplicaReads:
-    """See `frontend.reads.StrongReads`.
+    """See `frontend.evaluation.strong_reads.StrongReads`.
 
     Args:
         reads: the replica's.
@@ -74,7 +74,7 @@ class ReplicaReads:
 
     @property
     def clock_trusted(self) -> bool:
-        """See `frontend.reads.StrongReads`."""
+        """See `frontend.evaluation.strong_reads.StrongReads`."""
         return self._reads.clock_trusted
 
     @property
@@ -88,7 +88,7 @@ class ReplicaReads:
         return uncertainty_us is None or self._reads.closed_us < self._clock.wall_us() + uncertainty_us
 
     def barrier(self, done: BarrierDone) -> None:
-        """See `frontend.reads.StrongReads`."""
+        """See `frontend.evaluation.strong_reads.StrongReads`."""
         reads = self._reads
         question = _Question(done, 1)
         if self.path == "clock" and (uncertainty_us := self._uncertainty_us()) is not None:

@@ -30,11 +30,11 @@ from deploy.alerts import rules_file
 from deploy.config import Config
 from deploy.dashboard import dashboard_file
 from deploy.metrics import METRICS
-from frontend import functions
-from frontend.builtin.catalogue import SYS_PROCS, signature_of
+from frontend.builtin.procs import SYS_PROCS, signature_of
 from frontend.builtin.registry import SCALARS
-from frontend.parameters.settings import EFFECTIVE, HARMLESS, Definition
-from frontend.system import registry
+from frontend.settings.settings import EFFECTIVE, HARMLESS, Definition
+from frontend.sql import functions
+from frontend.sql.system_catalog import registry
 from frontend.types.registry import type_by_oid
 from journal.errors import BorealError
 from storage import optimizations

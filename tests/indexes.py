@@ -9,9 +9,9 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any
 
-from frontend import functions
-from frontend.context import plain_context
-from frontend.sql.ddl.rewrite import entries_maker
+from frontend.evaluation.context import plain_context
+from frontend.sql import functions
+from frontend.sql.ddl.table_rewrite import entries_maker
 from storage.catalog.objects import Catalog, Index, Table
 from storage.encoding import keys
 from storage.encoding.rows import table_decoder

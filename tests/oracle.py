@@ -5,7 +5,7 @@ from __future__ import annotations
 import subprocess
 from functools import cache
 
-from frontend.parameters.settings import SERVER_VERSION, SERVER_VERSION_NUM
+from frontend.settings.settings import SERVER_VERSION, SERVER_VERSION_NUM
 from loadtest.postgresql import PostgresServer as Oracle
 from loadtest.postgresql import client
 

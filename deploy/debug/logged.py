@@ -1,6 +1,6 @@
 """A node's log without what belongs to its users: the text of statements, values in quotes, and what exceptions say beside their kind.
 
-    … INFO frontend.session.timed: … duration: 812.100 ms  statement: SELECT … 'Mona'      ──▶   … statement: (61 characters)
+    … INFO frontend.session.protocol.statement_timer: … duration: 812.100 ms  statement: SELECT … 'Mona'      ──▶   … statement: (61 characters)
     Traceback … File "….py" … KeyError: 'Mona'                                             ──▶   … KeyError: (6 characters)
 
 What is kept is what is known: the first line of each record, tracebacks through files of Python, and what Python writes when it dies. Whatever else there is
@@ -16,7 +16,7 @@ from typing import Any
 import msgspec
 
 _STATEMENT = re.compile(r"(  statement: |, statement )(.*)", re.DOTALL)
-"""Texts of clients come last in a record (`frontend.session.timed`, `frontend.audit`)."""
+"""Texts of clients come last in a record (`frontend.session.protocol.statement_timer`, `frontend.access.audit`)."""
 _VALUES = re.compile(r"""(?<!\w)'([^'/][^']*)'(?!\w)|"([^"]*'[^"]*)"|\b([0-9a-f]{24,})\b""")
 """As Python shows them, and stored keys. Names are in double quotes, and paths begin with a slash."""
 _LEVELS = frozenset({"DEBUG", "INFO", "WARNING", "ERROR", "CRITICAL"})

@@ -49,7 +49,7 @@ from msgspec import Meta
 from deploy.admission import load_access
 from deploy.backup.sealing import is_public_key
 from deploy.config import Config, ConfigError, NodeName, load
-from frontend.wire.access_rules import Caller
+from frontend.wire.auth.hba import Caller
 from journal.configuration import MEMBERS_MAX
 
 SETTINGS_DIRECTORY = "/etc/boreal"

@@ -1,7 +1,7 @@
 """PostgreSQL's extensions that CREATE EXTENSION can install: what their control files and scripts say.
 
 An extension's functions are entries like pg_proc's own, under the name `extension.function`; only where a catalog has the extension do they exist
-(`frontend.sql.binder.extensions`). Those without an implementation in `frontend/functions` are refused by name when they are called. Their OIDs are below
+(`frontend.sql.binder.extensions`). Those without an implementation in `frontend/sql/functions` are refused by name when they are called. Their OIDs are below
 those of user objects, so that they mean the same in every database.
 
 Extensions without functions are there because what they give in PostgreSQL is there anyway (btree_gin: any column may be part of a GIN index).

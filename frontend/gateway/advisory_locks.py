@@ -4,7 +4,7 @@
                          └─ a ticket has the lock as soon as no other session's before it excludes it
 
 Here: the locks of a node that has no others beside it. They are in memory, since its sessions end with it. Where other nodes have the same journal,
-the tickets are in that (`frontend.gateway.journalled_locks`), and each node derives the same queues from it.
+the tickets are in that (`frontend.gateway.cluster_locks`), and each node derives the same queues from it.
 """
 
 from __future__ import annotations

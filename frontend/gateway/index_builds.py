@@ -26,13 +26,13 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, cast
 
 import msgspec
 
-from frontend.context import plain_context
 from frontend.errors import SqlError
-from frontend.isolation.claims import SHARE, KeyIsBusy
-from frontend.isolation.claims import UPDATE as EXCLUSIVE
-from frontend.isolation.transaction import DELETE, ENTRY_PUT, INSERT, UNIQUE_PUT, UPDATE, Transaction
-from frontend.sql.ddl import rewrite
+from frontend.evaluation.context import plain_context
+from frontend.sql.ddl import table_rewrite
 from frontend.sql.ddl.draft import CatalogDraft, IdentifierAllocator
+from frontend.transaction.locks import SHARE, KeyIsBusy
+from frontend.transaction.locks import UPDATE as EXCLUSIVE
+from frontend.transaction.transaction import DELETE, ENTRY_PUT, INSERT, UNIQUE_PUT, UPDATE, Transaction
 from journal.errors import NodeFatal
 from journal.event import Outcome, Provenance, Verdict
 from storage.catalog.objects import Index, Role, Table
@@ -41,8 +41,8 @@ from storage.encoding.rows import table_decoder
 from storage.mvcc.index_jobs import Job, StoredJob, all_jobs, encode_job, find_job, job_key
 
 if TYPE_CHECKING:
-    from frontend.isolation.claims import Claims
     from frontend.sql.ddl.environment import DdlEnvironment
+    from frontend.transaction.locks import Claims
     from storage.view import View
 
 ROWS_MAX = 1024
@@ -365,7 +365,7 @@ class IndexBuilds:
                         if there is None:
                             transaction.put(entry, suffix, UNIQUE_PUT if is_unique else ENTRY_PUT)
                         elif there != suffix:
-                            raise rewrite.not_unique(environment, table, index, row)
+                            raise table_rewrite.not_unique(environment, table, index, row)
                 except KeyIsBusy:
                     if not count:
                         raise
@@ -397,7 +397,7 @@ def _entries_of(environment: DdlEnvironment, table: Table, index: Index, work: _
     """Made once for a version of the table."""
     made_for = work.made_for
     if work.entries is None or made_for is None or made_for[0] is not table or made_for[1] is not index:
-        work.entries = rewrite.entries_maker(environment, table, index)
+        work.entries = table_rewrite.entries_maker(environment, table, index)
         work.made_for = table, index
     return work.entries
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
-from frontend.wire.messages import notification_response
+from frontend.wire.codec.messages import notification_response
 from storage.encoding.messages import NOTIFICATIONS_PREFIX, decode_notification
 
 if TYPE_CHECKING:

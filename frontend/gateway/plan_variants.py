@@ -14,15 +14,15 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from frontend.errors import SqlError
-from frontend.gateway.plans import BoundedCache, PlannedStatement
-from frontend.heavy import Heavy
-from frontend.safepoints import OPTIONAL, PLANNING
+from frontend.evaluation.large_values import Heavy
+from frontend.evaluation.safepoints import OPTIONAL, PLANNING
+from frontend.gateway.plan_cache import BoundedCache, PlannedStatement
 from frontend.sql.compiler.plan import CompiledPlan, compile_plan
 from frontend.sql.compiler.row_functions import start_values
 from frontend.sql.executor.state import Batch, ExecutionState, size_of
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.value_identity import identity
-from frontend.sql.planner.choices import plan
+from frontend.sql.planner.optimizer import plan
 from frontend.sql.planner.probes import PROBES_MAX, Probe, Probes
 from storage.optimizations import ENABLED
 

@@ -1,7 +1,7 @@
 """How often each statement ran, and how long it took: pg_stat_statements.
 
 Statements that differ only in their literals are one. Of more than `STATEMENTS_MAX` those that ran least often are forgotten, a twentieth at a time, as in PostgreSQL.
-Sessions tell of their statements only where `pg_stat_statements.track` asks for it (`frontend.session.timed`).
+Sessions tell of their statements only where `pg_stat_statements.track` asks for it (`frontend.session.protocol.statement_timer`).
 """
 
 from __future__ import annotations
@@ -11,9 +11,9 @@ from collections.abc import Iterator
 from hashlib import blake2b
 from typing import NamedTuple
 
-from frontend.information import StatementRow
+from frontend.evaluation.system_information import StatementRow
 from frontend.sql.parser.fingerprint import fingerprint
-from frontend.sql.parser.shown_text import normalized
+from frontend.sql.parser.redaction import normalized
 
 STATEMENTS_MAX = 5000
 _FORGOTTEN_COUNT = STATEMENTS_MAX // 20

@@ -2,7 +2,7 @@
 
 GET /health   200 while the process runs
 GET /ready    200 when clients are served; 503 while draining or while no majority can be reached
-GET /status   the same and more as one JSON object: what `boreal status` prints; off loopback after a login (login.py)
+GET /status   the same and more as one JSON object: what `boreal status` prints; off loopback after a login (auth.py)
 GET /metrics  Prometheus text; deploy/metrics.py has the list; likewise
 GET /v1/stream    the change stream, for who has logged in; see streams.py
 """
@@ -23,10 +23,10 @@ from aiohttp.typedefs import Handler
 from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.registry import Collector
 
-from frontend.http.login import Login
-from frontend.http.port import BACKLOG
-from frontend.http.refusals import Refusal
-from frontend.http.visitors import VISITORS, Visitors
+from frontend.http.auth import Login
+from frontend.http.connections import VISITORS, Visitors
+from frontend.http.errors import Refusal
+from frontend.http.lazy_listener import BACKLOG
 from frontend.wire.tls import ServerTls
 
 

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
 from typing import NamedTuple, TypeVar
 
-from frontend.http.refusals import Refusal
+from frontend.http.errors import Refusal
 from frontend.stream.changes import TableName
 from frontend.stream.cursors import Cursor, format_lsn, parse_cursor
 from frontend.stream.jsonlines import WORDS, Format, Moment

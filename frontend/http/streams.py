@@ -15,17 +15,17 @@ from dataclasses import replace
 
 from aiohttp import web
 
-from frontend.audit import note
+from frontend.access.audit import note
+from frontend.access.memberships import LoggedIn
 from frontend.errors import SqlError
-from frontend.gateway.shared import Gateway
-from frontend.http.login import Login
-from frontend.http.outlets import Outlet, SocketOutlet, outlet_of
-from frontend.http.refusals import Refusal
+from frontend.evaluation.system_information import SenderRow, SessionRow
+from frontend.gateway.node_state import Gateway
+from frontend.http.auth import Login
+from frontend.http.connections import VISITORS
+from frontend.http.errors import Refusal
 from frontend.http.stream_request import StreamRequest, find_begin, not_retained, parse_request
-from frontend.http.visitors import VISITORS
-from frontend.information import SenderRow, SessionRow
-from frontend.memberships import LoggedIn
-from frontend.session.clock import postgres_now
+from frontend.http.stream_writers import Outlet, SocketOutlet, outlet_of
+from frontend.session.state.clock import postgres_now
 from frontend.stream.changes import Part, TableName
 from frontend.stream.cursors import Cursor
 from frontend.stream.jsonlines import Line, LineEncoder, Moment, heartbeat
@@ -33,7 +33,7 @@ from frontend.stream.relations import Relations
 from frontend.stream.selection import Selection
 from frontend.stream.snapshot import TableSnapshot
 from frontend.stream.tail import STEP_SECONDS, Tail
-from frontend.wire.admission import credential_revoked
+from frontend.wire.auth.admission import credential_revoked
 from frontend.wire.cancellation import CancelRegistry
 from frontend.wire.session_contract import Startup
 from journal.errors import NodeFatal

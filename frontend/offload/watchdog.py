@@ -21,12 +21,12 @@ from typing import TYPE_CHECKING
 
 from greenlet import getcurrent
 
-from frontend.offload.leaving import CARRIED, is_preemptible
+from frontend.evaluation.safepoints import BOUNDED, FOR_LATER, OPTIONAL, PLAN_FILE, PLANNING
+from frontend.offload.interruptible import CARRIED, is_preemptible
 from frontend.offload.tasks import TaskRunner
-from frontend.safepoints import BOUNDED, FOR_LATER, OPTIONAL, PLAN_FILE, PLANNING
 
 if TYPE_CHECKING:
-    from frontend.offload.copies import Copies
+    from frontend.offload.worker_pool import Copies
 
 TICK_SECONDS = 0.008
 SLICE_SECONDS = 0.012

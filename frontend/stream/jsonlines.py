@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from frontend.keywords import quote_identifier
+from frontend.builtin.keywords import quote_identifier
 from frontend.stream.changes import Change, Definition, Message, Operation, Part, Row
 from frontend.stream.cursors import Cursor, format_lsn
 from frontend.stream.jsonvalues import Mapping, object_encoder, utc_text

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from frontend.errors import SqlError
-from frontend.stream import commands
+from frontend.stream import replication_commands
 
 PLUGIN = "pgoutput"
 PROTOCOL_VERSION_MAX = 4
@@ -53,7 +53,7 @@ def _read(options: Sequence[Option]) -> OutputOptions:
         if name == "proto_version":
             version = _version(value or "")
         elif name == "publication_names":
-            publications = commands.identifiers(value or "")
+            publications = replication_commands.identifiers(value or "")
         elif name in flags:
             if value is not None and value.lower() not in _BOOLEANS:
                 raise SqlError("42601", f"{name} requires a Boolean value")

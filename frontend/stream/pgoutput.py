@@ -15,11 +15,11 @@ from struct import Struct
 from typing import Any, NamedTuple
 
 from frontend.stream.changes import Change, Operation, Part, Row
-from frontend.stream.permission import Permission
+from frontend.stream.privileges import Permission
 from frontend.stream.publications import Publications, PublishedTable
 from frontend.stream.relations import StreamedRelation
 from frontend.stream.text import value_encoder
-from frontend.wire.rowencoder import TupleEncoder, compile_tuple_encoder
+from frontend.wire.codec.row_encoder import TupleEncoder, compile_tuple_encoder
 from storage.catalog.objects import Catalog
 
 POSTGRES_EPOCH_US = 946_684_800_000_000

@@ -13,10 +13,10 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
-from frontend.context import plain_context
 from frontend.errors import SqlError
+from frontend.evaluation.context import plain_context
 from frontend.sql.compiler.row_functions import row_test
-from frontend.system.publications import bound_filter, entry_of, published_columns, publishes
+from frontend.sql.system_catalog.publications import bound_filter, entry_of, published_columns, publishes
 
 if TYPE_CHECKING:
     from storage.catalog.objects import Catalog, Publication, PublishedRelation, Table

@@ -1,7 +1,7 @@
 """What one consumer gets: the tables and operations that it wants, as far as its role may read them now.
 
 A role may follow what it may SELECT whole: with the right on the table or on each of its columns, with USAGE on the schema, and where no row
-security applies to it. `frontend.stream.permission` has the rule for changes in the past. A consumer chooses its own
+security applies to it. `frontend.stream.privileges` has the rule for changes in the past. A consumer chooses its own
 cursor, so without HISTORY it does not get columns that have been dropped since.
 """
 
@@ -9,14 +9,14 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
-from frontend.access_lists import access_of
+from frontend.access.acl import access_of
+from frontend.access.memberships import LoggedIn
+from frontend.access.privileges import Principal, denied, history_denied, is_secured
 from frontend.errors import SqlError
-from frontend.memberships import LoggedIn
-from frontend.rights import Principal, denied, history_denied, is_secured
-from frontend.sql.parser.cursor import Cursor
-from frontend.sql.parser.dialect import tokenize
+from frontend.sql.parser.lexer import tokenize
+from frontend.sql.parser.token_stream import Cursor
 from frontend.stream.changes import Change, Definition, Message, Operation, Part, TableName
-from frontend.stream.permission import could_follow, could_read_messages, has_history, reads_messages
+from frontend.stream.privileges import could_follow, could_read_messages, has_history, reads_messages
 from frontend.stream.relations import StreamedRelation
 from storage.catalog.databases import Catalogs
 from storage.catalog.objects import READ_ALL_DATA_ROLE_OID, Catalog, Role, Schema, Table

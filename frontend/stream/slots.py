@@ -24,10 +24,10 @@ from typing import NamedTuple, Protocol
 import msgspec
 
 from frontend.errors import SqlError
-from frontend.isolation.verdicts import refusal
-from frontend.stream.commands import NAME_BYTES_MAX
 from frontend.stream.cursors import format_lsn
+from frontend.stream.replication_commands import NAME_BYTES_MAX
 from frontend.stream.tail import Tail
+from frontend.transaction.commit_errors import refusal
 from journal.event import NO_PROVENANCE, Outcome, Proposal, Provenance, Verdict, Write, WriteKind
 from journal.log.lookup import lsn_of
 from journal.log.timelines import Timelines

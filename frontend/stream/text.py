@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from frontend.context import plain_context
+from frontend.evaluation.context import plain_context
 from frontend.types import oids
 from frontend.types.registry import binary_encoder, text_encoder
-from frontend.wire.rowencoder import ValueEncoder
+from frontend.wire.codec.row_encoder import ValueEncoder
 from storage.catalog.objects import Catalog
 
 _OF_THEIR_OWN = (
@@ -17,7 +17,7 @@ _OF_THEIR_OWN = (
 
 
 def value_encoder(type_oid: int, format_code: int, catalog: Catalog) -> ValueEncoder | None:
-    """A type's output function for `frontend.wire.rowencoder`; None where that needs none."""
+    """A type's output function for `frontend.wire.codec.row_encoder`; None where that needs none."""
     if format_code:
         return binary_encoder(type_oid, plain_context(catalog))
     return None if type_oid in _OF_THEIR_OWN else text_encoder(type_oid, plain_context(catalog))

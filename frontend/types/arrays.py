@@ -12,11 +12,11 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Any
 
-from frontend.context import Context
 from frontend.errors import SqlError, unsupported
+from frontend.evaluation.context import Context
 from frontend.types import oids
-from frontend.types.behaviour import TypeBehaviour, malformed_binary
 from frontend.types.integers import atoi
+from frontend.types.interface import TypeBehaviour, malformed_binary
 
 DIMENSIONS_MAX = 6
 _ITEMS_MAX = 134217727

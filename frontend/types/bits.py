@@ -8,11 +8,11 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Sequence
 
-from frontend.context import Context
 from frontend.errors import SqlError
+from frontend.evaluation.context import Context
 from frontend.types import oids
-from frontend.types.behaviour import TypeBehaviour, malformed_binary
 from frontend.types.characters import integer_modifier
+from frontend.types.interface import TypeBehaviour, malformed_binary
 
 BITS_MAX = 2**31 - 8
 _LENGTH_MAX = 83886080  # of a type's modifier

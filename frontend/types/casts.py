@@ -20,13 +20,13 @@ from dataclasses import dataclass
 from functools import cache, partial
 from typing import Any, Literal
 
-from frontend.builtin import catalogue
+from frontend.builtin import procs
 from frontend.builtin.registry import SCALARS, ScalarImplementation
-from frontend.context import Context
 from frontend.errors import unsupported
+from frontend.evaluation.context import Context
 from frontend.types import oids
 from frontend.types.arrays import VECTOR_ELEMENTS, flatten, map_elements
-from frontend.types.facts import TypeFact, type_facts
+from frontend.types.pg_type import TypeFact, type_facts
 from frontend.types.ranges import is_multirange, is_range
 from frontend.types.registry import sql_name, type_by_oid
 from frontend.types.user_types import checked_in_domain
@@ -118,7 +118,7 @@ def is_binary_coercible(source: int, target: int) -> bool:
     if target == oids.RECORD:
         fact = _fact(form_of(source))
         return fact is None or fact.kind == "c"
-    cast = catalogue.cast_between(source, target)
+    cast = procs.cast_between(source, target)
     return cast is not None and cast.method == "b" and cast.context == "i"
 
 
@@ -134,13 +134,13 @@ def find_cast(source: int, target: int, context: CastContext) -> CastPath | None
 def _find(source: int, target: int) -> CastPath | None:
     if source == target:
         return CastPath(source, target, "binary", "i")
-    cast = catalogue.cast_between(source, target)
+    cast = procs.cast_between(source, target)
     if cast is not None:
         if cast.method == "b":
             return CastPath(source, target, "binary", cast.context)
         if cast.method == "i":
             return CastPath(source, target, "io", cast.context)
-        signature = catalogue.signature_of(catalogue.proc_by_oid(cast.function))
+        signature = procs.signature_of(procs.proc_by_oid(cast.function))
         return CastPath(source, target, "function", cast.context, signature)
     if source == oids.UNKNOWN:
         return CastPath(source, target, "io", "i")

@@ -10,12 +10,12 @@ import struct
 from collections.abc import Sequence
 from typing import Any
 
-from frontend.context import Context
 from frontend.errors import SqlError
-from frontend.heavy import VALUE_BYTES_MAX, heavy
+from frontend.evaluation.context import Context
+from frontend.evaluation.large_values import VALUE_BYTES_MAX, heavy
 from frontend.types import oids
-from frontend.types.behaviour import Decoder, Encoder, TypeBehaviour, invalid_syntax, malformed_binary
 from frontend.types.integers import parse_integer, saturating_int
+from frontend.types.interface import Decoder, Encoder, TypeBehaviour, invalid_syntax, malformed_binary
 
 NAME_LENGTH_MAX = 63
 CHARACTER_LENGTH_MAX = 10485760

@@ -7,12 +7,12 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
 from frontend.errors import SqlError
-from frontend.types.behaviour import TypeBehaviour, malformed_binary
+from frontend.types.interface import TypeBehaviour, malformed_binary
 from storage.catalog.objects import Column
 from storage.encoding.records import record_class
 
 if TYPE_CHECKING:
-    from frontend.context import Context
+    from frontend.evaluation.context import Context
 
 _SPACE = " \t\n\v\f\r"
 

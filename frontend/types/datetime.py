@@ -16,9 +16,9 @@ from datetime import date as python_date
 from functools import lru_cache
 from typing import NamedTuple
 
-from frontend.context import Context
 from frontend.errors import SqlError
-from frontend.types.behaviour import Encoder
+from frontend.evaluation.context import Context
+from frontend.types.interface import Encoder
 from frontend.types.zones import MICROSECONDS_PER_DAY, MICROSECONDS_PER_SECOND, Zone, session_zone
 
 DATE_INFINITY = 2**31 - 1

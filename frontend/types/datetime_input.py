@@ -14,9 +14,8 @@ import re
 from decimal import ROUND_HALF_EVEN, Decimal
 from typing import NamedTuple
 
-from frontend.context import Context
 from frontend.errors import SqlError
-from frontend.types.behaviour import invalid_syntax
+from frontend.evaluation.context import Context
 from frontend.types.datetime import (
     DATE_END,
     DATE_INFINITY,
@@ -36,7 +35,8 @@ from frontend.types.datetime import (
     utc_to_local,
 )
 from frontend.types.integers import atoi
-from frontend.types.usual_dates import usual_date, usual_moment
+from frontend.types.interface import invalid_syntax
+from frontend.types.iso_fast_path import usual_date, usual_moment
 from frontend.types.zones import (
     MICROSECONDS_PER_DAY,
     MICROSECONDS_PER_SECOND,

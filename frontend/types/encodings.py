@@ -20,7 +20,7 @@ import msgspec
 
 from frontend.errors import SqlError, unsupported
 from frontend.types import oids
-from frontend.types.facts import type_facts
+from frontend.types.pg_type import type_facts
 from storage.catalog import type_oids
 
 

@@ -10,10 +10,10 @@ takes them from the catalog of whoever reads: AS OF shows the label of that time
 
 from __future__ import annotations
 
-from frontend.context import Context
 from frontend.errors import SqlError
-from frontend.types.behaviour import Decoder, Encoder, TypeBehaviour
+from frontend.evaluation.context import Context
 from frontend.types.characters import decode_utf8
+from frontend.types.interface import Decoder, Encoder, TypeBehaviour
 from storage.catalog.objects import EnumType
 
 _DIGITS = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"  # in the order of their bytes

@@ -13,10 +13,10 @@ import struct
 from decimal import Decimal
 from typing import Any
 
-from frontend.context import Context
 from frontend.errors import SqlError
+from frontend.evaluation.context import Context
 from frontend.types import oids
-from frontend.types.behaviour import Decoder, Encoder, TypeBehaviour, invalid_syntax, malformed_binary
+from frontend.types.interface import Decoder, Encoder, TypeBehaviour, invalid_syntax, malformed_binary
 
 _FLOAT4 = struct.Struct(">f")
 _FLOAT8 = struct.Struct(">d")

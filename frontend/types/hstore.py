@@ -11,10 +11,10 @@ from collections.abc import Iterable
 
 import msgspec
 
-from frontend.context import Context
 from frontend.errors import SqlError
-from frontend.types.behaviour import TypeBehaviour, malformed_binary
+from frontend.evaluation.context import Context
 from frontend.types.characters import decode_utf8
+from frontend.types.interface import TypeBehaviour, malformed_binary
 
 Pairs = dict[str, str | None]
 

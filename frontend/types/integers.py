@@ -11,9 +11,9 @@ import re
 import struct
 from collections.abc import Callable
 
-from frontend.context import Context
+from frontend.evaluation.context import Context
 from frontend.types import oids
-from frontend.types.behaviour import Decoder, Encoder, TypeBehaviour, invalid_syntax, malformed_binary, out_of_range
+from frontend.types.interface import Decoder, Encoder, TypeBehaviour, invalid_syntax, malformed_binary, out_of_range
 
 WHITESPACE = " \t\n\v\f\r"
 _INTEGER = re.compile(

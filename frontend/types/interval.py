@@ -12,8 +12,8 @@ import re
 import struct
 from collections.abc import Sequence
 
-from frontend.context import Context
 from frontend.errors import SqlError
+from frontend.evaluation.context import Context
 from frontend.types.characters import integer_modifier
 from frontend.types.datetime import (
     MICROSECONDS_PER_HOUR,

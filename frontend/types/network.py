@@ -14,11 +14,11 @@ import socket
 from string import hexdigits
 from typing import Any, Literal
 
-from frontend.context import Context
 from frontend.errors import SqlError
+from frontend.evaluation.context import Context
 from frontend.types import oids
-from frontend.types.behaviour import TypeBehaviour, invalid_syntax, malformed_binary
 from frontend.types.integers import saturating_int
+from frontend.types.interface import TypeBehaviour, invalid_syntax, malformed_binary
 
 _WIDTHS = {4: 4, 6: 16}  # bytes of an address by family
 _WIRE_FAMILIES = {4: 2, 6: 3}

@@ -22,13 +22,13 @@ from dataclasses import dataclass, replace
 from functools import cache
 from typing import Any, NoReturn
 
-from frontend.context import Context
 from frontend.errors import SqlError
+from frontend.evaluation.context import Context
 from frontend.types import oids
-from frontend.types.behaviour import TypeBehaviour, malformed_binary
 from frontend.types.datetime import DATE_END, DATE_INFINITY, DATE_NEGATIVE_INFINITY, date_out_of_range
-from frontend.types.decimals import numeric_key
 from frontend.types.floats import float_key
+from frontend.types.interface import TypeBehaviour, malformed_binary
+from frontend.types.numeric import numeric_key
 from storage.catalog.type_oids import form_of
 from storage.encoding.rows import MULTIRANGE_RANGES, RANGE_SUBTYPES, Range
 

@@ -13,10 +13,10 @@ from collections.abc import Callable
 from decimal import Decimal
 from typing import Any
 
-from frontend.context import Context
 from frontend.errors import SqlError, unsupported
+from frontend.evaluation.context import Context
 from frontend.types import oids
-from frontend.types.behaviour import TypeBehaviour
+from frontend.types.interface import TypeBehaviour
 from storage.encoding.records import Record
 
 _INFERRED: dict[type, int] = {

@@ -19,27 +19,27 @@ from dataclasses import dataclass, replace
 from functools import cache, partial
 from typing import Any
 
-from frontend.context import Context
 from frontend.errors import SqlError, unsupported
+from frontend.evaluation.context import Context
 from frontend.types import (
     arrays,
     bits,
     characters,
-    decimals,
+    datetime_types,
     floats,
     hstore,
-    identifiers,
     integers,
-    jsondata,
-    moments,
+    json_types,
     network,
+    numeric,
     oids,
     ranges,
     records,
+    reg_types,
 )
-from frontend.types.access_items import parse_access_item
-from frontend.types.behaviour import Decoder, Encoder, Input, Output, Receive, Send, TypeBehaviour
-from frontend.types.facts import TypeFact, type_facts, type_oids_by_name
+from frontend.types.aclitem import parse_access_item
+from frontend.types.interface import Decoder, Encoder, Input, Output, Receive, Send, TypeBehaviour
+from frontend.types.pg_type import TypeFact, type_facts, type_oids_by_name
 from frontend.types.user_types import row_reader, user_behaviour
 from storage.catalog import type_oids
 from storage.encoding.ascii_case import lower_ascii
@@ -141,11 +141,11 @@ _ALIASES: dict[str, int] = {
 _BEHAVIOURS: dict[int, TypeBehaviour] = {
     **integers.BEHAVIOURS,
     **floats.BEHAVIOURS,
-    **decimals.BEHAVIOURS,
+    **numeric.BEHAVIOURS,
     **characters.BEHAVIOURS,
-    **moments.BEHAVIOURS,
-    **jsondata.BEHAVIOURS,
-    **identifiers.BEHAVIOURS,
+    **datetime_types.BEHAVIOURS,
+    **json_types.BEHAVIOURS,
+    **reg_types.BEHAVIOURS,
     **network.BEHAVIOURS,
     **bits.BEHAVIOURS,
     oids.ACLITEM: replace(characters.BEHAVIOURS[oids.CSTRING], input=parse_access_item, text_decoder=None),
@@ -404,7 +404,7 @@ def _type_from_text(text: str, context: Context) -> int:
     return type_by_name(name.removeprefix("pg_catalog.")).oid
 
 
-identifiers.set_name_resolver("regtype", _type_to_text, _type_from_text)
+reg_types.set_name_resolver("regtype", _type_to_text, _type_from_text)
 
 
 def _refused(name: str) -> TypeBehaviour:

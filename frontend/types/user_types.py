@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING, Any
 from frontend.errors import SqlError
 from frontend.types import oids
 from frontend.types.arrays import array_behaviour
-from frontend.types.behaviour import Decoder, Encoder, TypeBehaviour
 from frontend.types.characters import decode_utf8
 from frontend.types.composites import composite_behaviour
 from frontend.types.enums import enum_behaviour
+from frontend.types.interface import Decoder, Encoder, TypeBehaviour
 from frontend.types.ranges import RangeType, multirange_behaviour, range_behaviour, range_type_among
 from storage.catalog.objects import (
     CatalogObject,
@@ -33,7 +33,7 @@ from storage.catalog.objects import (
 from storage.catalog.type_oids import form_of
 
 if TYPE_CHECKING:
-    from frontend.context import Context
+    from frontend.evaluation.context import Context
 
 Find = Callable[[int], TypeBehaviour]
 DomainCheck = Callable[[int, Any, "Context"], Any]

@@ -16,7 +16,7 @@ from datetime import UTC, datetime, timedelta
 from functools import cache, lru_cache
 
 from frontend.errors import SqlError
-from frontend.types.facts import load_rows
+from frontend.types.pg_type import load_rows
 
 MICROSECONDS_PER_DAY = 86_400_000_000
 MICROSECONDS_PER_SECOND = 1_000_000

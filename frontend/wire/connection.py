@@ -1,6 +1,6 @@
 """One authenticated client: finds the messages in what arrives, and gives them to its session, one at a time.
 
-    data_received ─▶ buffer ─▶ _dispatch: one session method per message ─▶ output ─▶ one write per batch (turn.py)
+    data_received ─▶ buffer ─▶ _dispatch: one session method per message ─▶ output ─▶ one write per batch (write_batching.py)
 
 Order and completeness are kept by three small pieces of state:
 
@@ -30,17 +30,17 @@ from struct import Struct
 from typing import Final, cast
 
 from frontend.errors import SqlError
-from frontend.reads import LocalReads, StrongReads
+from frontend.evaluation.strong_reads import LocalReads, StrongReads
 from frontend.types.encodings import Recoder, recoder_for
-from frontend.wire import messages
 from frontend.wire.cancellation import CancelRegistry
-from frontend.wire.incomplete import LONG_BYTES, IncompleteMessages
+from frontend.wire.client_encoding import Channel, TranslatedChannel, handle_translated
+from frontend.wire.codec import messages
+from frontend.wire.codec.limits import PROTOCOL_MESSAGE_BYTES_MAX, SMALL_MESSAGE_BYTES_MAX, WireLimits
 from frontend.wire.internal_errors import as_sql_error
 from frontend.wire.keepalive import has_hung_up, set_socket_option
-from frontend.wire.limits import PROTOCOL_MESSAGE_BYTES_MAX, SMALL_MESSAGE_BYTES_MAX, WireLimits
+from frontend.wire.partial_messages import LONG_BYTES, IncompleteMessages
 from frontend.wire.session_contract import Session, SessionFactory, Startup
-from frontend.wire.translation import Channel, TranslatedChannel, handle_translated
-from frontend.wire.turn import REPLIES_MAX, LoopTurn
+from frontend.wire.write_batching import REPLIES_MAX, LoopTurn
 
 logger = logging.getLogger(__name__)
 

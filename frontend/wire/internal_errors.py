@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 
 from frontend.errors import SqlError
-from frontend.wire import messages
+from frontend.wire.codec import messages
 from journal.errors import BorealError
 
 logger = logging.getLogger(__name__)

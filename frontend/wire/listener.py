@@ -10,19 +10,19 @@ from dataclasses import replace
 from pathlib import Path
 
 from frontend.errors import SqlError
-from frontend.wire import messages
-from frontend.wire.admission import Admission
+from frontend.wire.auth.admission import Admission
 from frontend.wire.cancellation import CancelRegistry
+from frontend.wire.codec import messages
+from frontend.wire.codec.limits import WireLimits
+from frontend.wire.codec.messages import admin_shutdown
 from frontend.wire.connection import PostgresConnection
 from frontend.wire.handshakes import Handshakes
-from frontend.wire.incomplete import IncompleteMessages
 from frontend.wire.keepalive import watch
-from frontend.wire.limits import WireLimits
-from frontend.wire.messages import admin_shutdown
+from frontend.wire.partial_messages import IncompleteMessages
 from frontend.wire.session_contract import SessionFactory, Startup
 from frontend.wire.startup import ClientStart
 from frontend.wire.tls import ServerTls, TlsChannel
-from frontend.wire.turn import LoopTurn
+from frontend.wire.write_batching import LoopTurn
 from journal.pending_connections import Strangers
 
 logger = logging.getLogger(__name__)

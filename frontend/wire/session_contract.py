@@ -47,7 +47,7 @@ from dataclasses import dataclass, field
 from typing import Literal, Protocol
 
 from frontend.errors import SqlError
-from frontend.reads import StrongReads
+from frontend.evaluation.strong_reads import StrongReads
 
 TransactionStatus = Literal["I", "T", "E"]
 """Idle, in a transaction, in a failed transaction; what ReadyForQuery reports."""
@@ -68,7 +68,7 @@ class Startup:
         client_port: -1 on a Unix socket.
         tls_version: "TLSv1.3" and so on, or None without TLS; tls_cipher and tls_cipher_bits likewise.
         client_certificate: the client's, in DER, which TLS has verified; None where it has none.
-        authentication: the method that let the client in, see `frontend.wire.access_rules.Method`.
+        authentication: the method that let the client in, see `frontend.wire.auth.hba.Method`.
         is_revoked: tells whether the client's password or token has been changed or revoked since.
     """
 

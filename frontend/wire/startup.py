@@ -23,14 +23,15 @@ from functools import partial
 from struct import Struct
 from typing import Protocol, cast
 
-from frontend.audit import note
+from frontend.access.audit import note
 from frontend.errors import SqlError
-from frontend.wire import authentication, messages
-from frontend.wire.access_rules import AccessRule, Caller
-from frontend.wire.admission import Admission, user_of
+from frontend.wire.auth import scram
+from frontend.wire.auth.admission import Admission, user_of
+from frontend.wire.auth.hba import AccessRule, Caller
 from frontend.wire.cancellation import CancelRegistry
+from frontend.wire.codec import messages
+from frontend.wire.codec.limits import WireLimits
 from frontend.wire.handshakes import Handshakes
-from frontend.wire.limits import WireLimits
 from frontend.wire.session_contract import Startup
 from frontend.wire.tls import ALPN, FIRST_BYTE, ServerTls, TlsChannel
 from journal.pending_connections import Strangers, network_of
@@ -82,7 +83,7 @@ class ClientStart(asyncio.Protocol):
         self._rule: AccessRule | None = None
         self._waits = False
         self._proof: asyncio.Future[None] | None = None
-        self._exchange: authentication.ScramExchange | None = None
+        self._exchange: scram.ScramExchange | None = None
         self._sasl_begun = False
         self._done = False
         self._deadline = self._loop.call_later(listener.limits.authentication_seconds_max, self._authentication_timeout)
@@ -219,7 +220,7 @@ class ClientStart(asyncio.Protocol):
                 f"expected {'password' if self._sends_secret else 'SASL'} response, got message type {self._buffer[0]}",
                 severity="FATAL",
             )
-        if length < 4 or length > authentication.PASSWORD_MESSAGE_BYTES_MAX:
+        if length < 4 or length > scram.PASSWORD_MESSAGE_BYTES_MAX:
             raise messages.protocol_violation("invalid message length", severity="FATAL")
         if len(self._buffer) <= length:
             return None
@@ -411,9 +412,9 @@ class ClientStart(asyncio.Protocol):
         return self._rule is not None and self._rule.method in ("password", "token")
 
     def _offer_scram(self) -> None:
-        offered = [authentication.SCRAM]
+        offered = [scram.SCRAM]
         if self._end_point() is not None:
-            offered.insert(0, authentication.SCRAM_PLUS)
+            offered.insert(0, scram.SCRAM_PLUS)
         self._write(messages.authentication_sasl(offered))
 
     def _end_point(self) -> bytes | None:
@@ -431,8 +432,8 @@ class ClientStart(asyncio.Protocol):
             mechanism, data = messages.parse_sasl_initial_response(body)
             stored = self._listener.admission.roles.verifier(user)
             self._startup = replace(self._startup, is_revoked=self._listener.admission.watch_password(user))
-            verifier = authentication.parse_verifier(stored) if stored is not None else None
-            self._exchange = authentication.ScramExchange(user, verifier, mechanism, self._end_point())
+            verifier = scram.parse_verifier(stored) if stored is not None else None
+            self._exchange = scram.ScramExchange(user, verifier, mechanism, self._end_point())
             if data is None:
                 self._write(messages.authentication_sasl_continue(b""))
             else:

@@ -18,9 +18,9 @@ SLOTS_STORAGE_ID = 5
 """How far consumers are (`frontend.stream.slots`)."""
 NOTIFICATIONS_STORAGE_ID = 6
 LOCKS_STORAGE_ID = 7
-"""Advisory locks (`frontend.gateway.journalled_locks`)."""
+"""Advisory locks (`frontend.gateway.cluster_locks`)."""
 PRESENCE_STORAGE_ID = 8
-"""Which nodes have sessions in which databases (`frontend.gateway.presence`)."""
+"""Which nodes have sessions in which databases (`frontend.gateway.database_usage`)."""
 JOBS_STORAGE_ID = 9
 """Indexes that are built beside writers (`storage.mvcc.index_jobs`)."""
 MESSAGES_PREFIX = MESSAGES_STORAGE_ID.to_bytes(4, "big")

@@ -5,10 +5,10 @@
 
 A transaction keeps its writes in a dict until they take `memory_bytes_max`; from then on `SpilledWrites` stands where the dict was, and new keys go to disk. They are numbered,
 because an event has its writes in the order in which they came, and because that is enough to take back what was new and to hide it
-from a statement that began earlier (`frontend.isolation.visibility`).
+from a statement that began earlier (`frontend.transaction.visibility`).
 
 A copy of the process may read the files and not change them: there all that is written stays in memory (`become_copy`). While something of this module is at
-work no copy is made (`frontend.offload.leaving.PREEMPTIBLE`): one that went on in the middle of a write would have it alone.
+work no copy is made (`frontend.offload.interruptible.PREEMPTIBLE`): one that went on in the middle of a write would have it alone.
 """
 
 from __future__ import annotations

@@ -22,7 +22,7 @@ from types import TracebackType
 
 import pytest
 
-from frontend.wire import messages
+from frontend.wire.codec import messages
 from loadtest.target import free_port
 from tests.frontend.wire.serving import make_certificate, startup_packet
 from tests.server import Server

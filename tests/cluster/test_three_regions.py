@@ -27,7 +27,7 @@ from deploy.cluster import LocalCluster
 from deploy.control import ControlError, LeaderOrder, MemberOrder, give_order
 from deploy.exits import EXIT_JOURNAL
 from deploy.verification import verify_directory
-from frontend.wire import messages
+from frontend.wire.codec import messages
 from tests.frontend.wire.serving import RawClient, closing_raw, error_fields
 from tests.stopwatch import stopwatch
 

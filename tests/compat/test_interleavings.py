@@ -19,7 +19,7 @@ import psycopg
 import pytest
 from psycopg import pq
 
-from frontend.offload.carriage import TEXT_HERE_MAX
+from frontend.offload.offloadable import TEXT_HERE_MAX
 from tests.oracle import Oracle
 from tests.server import Server
 

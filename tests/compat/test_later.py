@@ -12,7 +12,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from frontend.builtin.later import LATER_FUNCTIONS
+from frontend.builtin.newer_functions import LATER_FUNCTIONS
 from loadtest.postgresql import INSTALLED_LATER, PostgresServer
 from tests.server import Server
 

@@ -16,9 +16,9 @@ import psycopg
 import pytest
 from psycopg.types.json import Jsonb
 
-from frontend.sql.parser import long_expressions, long_values
+from frontend.sql.parser import bulk_values, long_expressions
+from frontend.sql.parser.bulk_values import Column, read
 from frontend.sql.parser.long_expressions import read_expressions
-from frontend.sql.parser.long_values import Column, read
 from frontend.types import oids
 from tests.compat.differential import Query, Side
 from tests.oracle import Oracle
@@ -396,7 +396,7 @@ def test_texts_are_cut_in_portions_as_they_are_at_once(monkeypatch: pytest.Monke
     texts = [_text(*each) for _, each, _ in ALL]
     whole = [(read(text), read_expressions(text)) for text in texts]
     for size in (16, 50, 99, 1000):
-        monkeypatch.setattr(long_values, "CUT_AT_ONCE", size)
+        monkeypatch.setattr(bulk_values, "CUT_AT_ONCE", size)
         monkeypatch.setattr(long_expressions, "CUT_AT_ONCE", size)
         for text, found in zip(texts, whole, strict=True):
             assert (read(text), read_expressions(text)) == found, (size, text[:100])

@@ -19,7 +19,7 @@ import asyncpg
 import psycopg
 import pytest
 
-from frontend.session import inbox
+from frontend.session.state import listen as inbox
 from tests.compat.stage import Stage
 from tests.frontend.wire.serving import RawClient, closing_raw, kinds
 from tests.oracle import Oracle

@@ -12,9 +12,9 @@ from collections.abc import Iterator
 import psycopg
 import pytest
 
-from frontend.gateway.plans import PLANNABLE
-from frontend.session import commands
-from frontend.session.ddl import DDL_STATEMENTS
+from frontend.gateway.plan_cache import PLANNABLE
+from frontend.session.commands import dispatch
+from frontend.session.commands.ddl import DDL_STATEMENTS
 from frontend.sql.parser import syntax, syntax_commands, syntax_upkeep
 from frontend.sql.parser.statements import parse
 from tests.compat import rights_matrix
@@ -104,7 +104,7 @@ def test_matrix(servers: tuple[Connection, Connection]) -> None:
 
 def test_every_statement_is_in_the_matrix() -> None:
     """Whatever can be run is either asked about here, or it is said why it needs no right."""
-    known = {*PLANNABLE, *DDL_STATEMENTS, *commands.HANDLERS, syntax_commands.Copy, syntax.AsOfQuery}
+    known = {*PLANNABLE, *DDL_STATEMENTS, *dispatch.HANDLERS, syntax_commands.Copy, syntax.AsOfQuery}
     asked = {type(item.statement) for text in STATEMENTS for item in parse(text)}
     assert not {item.__name__ for item in known - asked - set(ASKS_NOTHING)}, (
         "no statement of the matrix is of this kind"

@@ -10,7 +10,7 @@ import re
 
 import psycopg
 
-from frontend.system.registry import all_relations
+from frontend.sql.system_catalog.registry import all_relations
 from tests.oracle import Oracle
 from tests.server import Server
 

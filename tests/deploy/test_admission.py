@@ -29,7 +29,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from deploy.certificates import _make, load_token_key, make_authority, make_client, make_node, make_token_key
-from frontend.wire.tokens import CLOCK_SECONDS_MAX, LIFE_SECONDS_MAX, sign
+from frontend.wire.auth.tokens import CLOCK_SECONDS_MAX, LIFE_SECONDS_MAX, sign
 from journal.frames import write_frame
 from journal.raft.transport import PROTOCOL_VERSION, Hello, _encode
 from loadtest.target import free_port

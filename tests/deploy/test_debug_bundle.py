@@ -164,7 +164,7 @@ LINES = """\
 2026-12-20 14:03:00,123 INFO deploy.node: the journal begins at position 7 now
 2026-12-20 14:03:00,123 ERROR deploy.node: the node stops: 'mellon'; "it's mellon", behind key 6d656c6c6f6e6d656c6c6f6e6d656c6c6f6e
 deploy.node: [Errno 13] Permission denied: '/var/lib/boreal/view'
-frontend.session.timed: process 7, role app, database "t": duration: 8.1 ms  statement: SELECT 'mellon'
+frontend.session.protocol.statement_timer: process 7, role app, database "t": duration: 8.1 ms  statement: SELECT 'mellon'
 boreal.audit: refused: role app, reason permission denied for table t, statement SELECT 'mellon'
 Traceback (most recent call last):
   File "/opt/boreal/a.py", line 1, in a
@@ -184,7 +184,7 @@ KEPT = """\
 2026-12-20 14:03:00,123 INFO deploy.node: the journal begins at position 7 now
 2026-12-20 14:03:00,123 ERROR deploy.node: the node stops: (8 characters); (13 characters), behind key (36 characters)
 deploy.node: [Errno 13] Permission denied: '/var/lib/boreal/view'
-frontend.session.timed: process 7, role app, database "t": duration: 8.1 ms  statement: (15 characters)
+frontend.session.protocol.statement_timer: process 7, role app, database "t": duration: 8.1 ms  statement: (15 characters)
 boreal.audit: refused: role app, reason permission denied for table t, statement (15 characters)
 Traceback (most recent call last):
   File "/opt/boreal/a.py", line 1, in a

@@ -16,7 +16,7 @@ import psycopg.errors
 from deploy import cli, exits, reference
 from deploy.config import Config
 from deploy.metrics import METRICS
-from frontend.parameters.settings import EFFECTIVE, HARMLESS
+from frontend.settings.settings import EFFECTIVE, HARMLESS
 
 
 def committed(name: str) -> str:

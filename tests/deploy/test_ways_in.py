@@ -17,8 +17,8 @@ import psycopg
 import pytest
 
 from deploy.certificates import make_authority, make_node
-from frontend.wire.access_rules import NameMapping, parse_mappings
-from frontend.wire.admission import Access, Admission, NoRoles, user_of
+from frontend.wire.auth.admission import Access, Admission, NoRoles, user_of
+from frontend.wire.auth.hba import NameMapping, parse_mappings
 from tests.server import Server
 from tests.soak import soak
 

@@ -14,7 +14,7 @@ from pathlib import Path
 from time import perf_counter
 from typing import Any
 
-from frontend.sql.compiler.writers import row_writer
+from frontend.sql.compiler.row_writer import row_writer
 from storage.catalog.bootstrap import bootstrap_catalog
 from storage.catalog.objects import PUBLIC_OID, Column, Index, KeyPart, Table
 from tests.frontend.sql.engine import Engine

@@ -27,12 +27,12 @@ import uvloop
 from deploy.cli import tune_garbage_collection
 from deploy.config import Config
 from deploy.node import Node
-from frontend.session.opening import open_session
+from frontend.session.protocol.startup import open_session
+from frontend.wire.codec.limits import WireLimits
+from frontend.wire.codec.messages import message
 from frontend.wire.connection import PostgresConnection
-from frontend.wire.limits import WireLimits
-from frontend.wire.messages import message
 from frontend.wire.session_contract import Startup
-from frontend.wire.turn import LoopTurn
+from frontend.wire.write_batching import LoopTurn
 
 SYNC = message(b"S", b"")
 TAIL = message(b"D", b"P\0") + message(b"E", b"\0" + bytes(4)) + SYNC

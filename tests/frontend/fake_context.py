@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
-from frontend.rights import Principal
+from frontend.access.privileges import Principal
 from storage.catalog.bootstrap import bootstrap_catalog
 from storage.catalog.objects import BOOTSTRAP_ROLE_OID, Catalog
 
@@ -37,7 +37,7 @@ class Superuser:
 
 
 class FakeContext(Superuser):
-    """Implements `frontend.context.Context`; attributes may be set freely."""
+    """Implements `frontend.evaluation.context.Context`; attributes may be set freely."""
 
     def __init__(self, **settings: Any) -> None:
         self.transaction_timestamp = MICROSECONDS_NOW

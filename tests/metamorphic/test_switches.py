@@ -20,7 +20,7 @@ import pytest
 
 from deploy.config import Config
 from deploy.node import Node
-from frontend.sql.compiler.source import Module
+from frontend.sql.compiler.codegen import Module
 from loadtest.target import free_port
 from storage import optimizations
 from tests.server import Server

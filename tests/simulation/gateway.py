@@ -22,13 +22,13 @@ from unittest.mock import patch
 from rocksdict import Checkpoint
 
 from deploy.journal_adapters import HistoryAdapter, JournalAdapter
-from frontend.gateway.shared import Gateway
-from frontend.session.opening import open_session
+from frontend.gateway.node_state import Gateway
+from frontend.session.protocol.startup import open_session
 from frontend.wire.cancellation import CancelRegistry
+from frontend.wire.codec.limits import WireLimits
 from frontend.wire.connection import PostgresConnection
-from frontend.wire.limits import WireLimits
 from frontend.wire.session_contract import Startup
-from frontend.wire.turn import LoopTurn
+from frontend.wire.write_batching import LoopTurn
 from journal.event import Event
 from storage.view import View, compare
 from tests.indexes import index_differences
@@ -46,8 +46,8 @@ def virtual_slices(loop: SimulatedLoop) -> Iterator[None]:
     are the batches of an index."""
     with (
         patch("frontend.offload.tasks.perf_counter", loop.time),
-        patch("frontend.gateway.shared.LARGE_TRANSACTION_BYTES", LARGE_TRANSACTION_BYTES),
-        patch("frontend.gateway.shared.FRAGMENT_BYTES", FRAGMENT_BYTES),
+        patch("frontend.gateway.node_state.LARGE_TRANSACTION_BYTES", LARGE_TRANSACTION_BYTES),
+        patch("frontend.gateway.node_state.FRAGMENT_BYTES", FRAGMENT_BYTES),
         patch("frontend.gateway.index_builds.ROWS_MAX", 6),
         patch("frontend.gateway.index_builds.CHUNK_ROWS", 2),
         patch("frontend.gateway.index_builds.GONE_SECONDS", 1.0),

@@ -18,8 +18,8 @@ from unittest.mock import patch
 import msgspec
 
 from deploy.journal_adapters import JournalAdapter
-from frontend.session.block import TransactionBlock
-from frontend.sql.ddl.sequences import SequenceState
+from frontend.session.state.transaction_block import TransactionBlock
+from frontend.sql.ddl.sequence_allocator import SequenceState
 from journal.adjudication.adjudicator import Adjudicator
 from journal.adjudication.early_apply import Ahead
 from journal.adjudication.state_machine import StateMachine

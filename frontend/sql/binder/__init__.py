@@ -33,18 +33,18 @@ from typing import TYPE_CHECKING, Literal
 
 from frontend.errors import unsupported
 from frontend.sql.binder import calls, json_syntax, predicates
-from frontend.sql.binder.merging import bind_merge
-from frontend.sql.binder.modification import bind_modification
+from frontend.sql.binder.dml import bind_modification
+from frontend.sql.binder.merge import bind_merge
 from frontend.sql.binder.queries import bind_query
 from frontend.sql.binder.statement import StatementBinding
-from frontend.sql.binder.table_expressions import BoundExpression, bind_expression
+from frontend.sql.binder.stored_expressions import BoundExpression, bind_expression
 from frontend.sql.binder.types import Types
 from frontend.sql.parser import syntax
 from frontend.sql.plan import logical
 from frontend.sql.plan.virtual_relations import NoSystemRelations, SystemRelations, VirtualRelation
 
 if TYPE_CHECKING:
-    from frontend.context import Context
+    from frontend.evaluation.context import Context
     from storage.catalog.objects import Catalog
 
 __all__ = [
@@ -81,7 +81,7 @@ def bind(
     Args:
         search_path: existing schemas in the order of look-up; pg_catalog is searched first unless it is named.
         parameter_types: declared OIDs of $1…; 0 is unspecified, and the list may be short.
-        system: finds virtual relations (`frontend.system.registry`).
+        system: finds virtual relations (`frontend.sql.system_catalog.registry`).
         context: for literals, whose meaning may depend on settings (DateStyle, TimeZone).
         lifted: the statement's Parameters are lifted literals.
         stored: the catalog keeps the statement, which was checked when it was made: names in it need no right to their schemas.

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import TypeVar
 
-from frontend.builtin.catalogue import Proc, aggregate_by_oid
+from frontend.builtin.procs import Proc, aggregate_by_oid
 from frontend.errors import SqlError
 from frontend.sql.binder.calls import bind_filter, level_of, require_distinct_support
 from frontend.sql.binder.clauses import check_aggregate

@@ -13,7 +13,7 @@ from frontend.sql.binder.clauses import check_subquery
 from frontend.sql.binder.coercion import coerce_to
 from frontend.sql.binder.expressions import bind, bind_elements, bind_index, bind_jsonb_index, field_at
 from frontend.sql.binder.statement import Query, StatementBinding, reference
-from frontend.sql.binder.table_expressions import assign
+from frontend.sql.binder.stored_expressions import assign
 from frontend.sql.binder.write_targets import default_value
 from frontend.sql.parser import syntax
 from frontend.sql.plan import logical

@@ -11,8 +11,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import cache
 
-from frontend.builtin.catalogue import Proc, aggregate_by_oid, procs_by_name
-from frontend.builtin.installed import extension_function, schema_of
+from frontend.builtin.installed_extensions import extension_function, schema_of
+from frontend.builtin.procs import Proc, aggregate_by_oid, procs_by_name
 from frontend.errors import SqlError
 from frontend.sql.binder.clauses import LATERAL_HINT, check_aggregate, check_set_returning
 from frontend.sql.binder.coercion import apply_typmod, cast_path, coerce, coerce_to, to_boolean

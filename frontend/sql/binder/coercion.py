@@ -12,14 +12,14 @@ from dataclasses import replace
 from functools import cache
 from typing import Literal
 
-from frontend.builtin.catalogue import proc_by_signature
+from frontend.builtin.procs import proc_by_signature
 from frontend.errors import SqlError
 from frontend.sql.binder.statement import StatementBinding
 from frontend.sql.binder.types import POLYMORPHIC
 from frontend.sql.plan import logical
 from frontend.types import oids
 from frontend.types.casts import CastPath, find_cast
-from frontend.types.facts import type_facts
+from frontend.types.pg_type import type_facts
 from storage.catalog.objects import Domain
 from storage.catalog.type_oids import element_of, is_user_type
 

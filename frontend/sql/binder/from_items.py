@@ -29,7 +29,7 @@ from frontend.sql.binder.scopes import (
 from frontend.sql.binder.statement import CommonTableEntry, Query, StatementBinding, has_option, reference
 from frontend.sql.parser import syntax
 from frontend.sql.plan import logical
-from frontend.sql.plan.required_rights import RequiredRights
+from frontend.sql.plan.required_privileges import RequiredRights
 from frontend.sql.plan.virtual_relations import VirtualRelation
 from frontend.types import oids
 from storage.catalog.objects import Column, Index, Table, View
@@ -125,7 +125,7 @@ def _bind_table_item(query: Query, item: syntax.TableItem) -> Bound:
     if node.schema is None:
         found = find_common_table(query, node.name)
         if found is not None:
-            from frontend.sql.binder.common_tables import bind_reference
+            from frontend.sql.binder.ctes import bind_reference
 
             return bind_reference(query, found[0], found[1], item)
     relation, schema = find_relation(binding, node)

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from frontend.builtin.catalogue import proc_by_oid
+from frontend.builtin.procs import proc_by_oid
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.calls import bind_any_call, output_columns
 from frontend.sql.binder.coercion import coerce
+from frontend.sql.binder.column_names import label
 from frontend.sql.binder.expressions import bind, check_collation
 from frontend.sql.binder.from_items import rename
-from frontend.sql.binder.labels import label
 from frontend.sql.binder.scopes import NamespaceItem, PlanSource, ScopeColumn, Source
 from frontend.sql.binder.statement import Query, reference
 from frontend.sql.parser import syntax

@@ -1,4 +1,4 @@
-"""FOR UPDATE and its kin: which rows of a query are locked, and how strongly (`frontend.isolation.claims`).
+"""FOR UPDATE and its kin: which rows of a query are locked, and how strongly (`frontend.transaction.locks`).
 
 A locked row's key is also a check of the transaction's proposal, so that of two transactions on different nodes that lock the same row the
 second to commit is refused (40001).

@@ -6,14 +6,14 @@ from collections.abc import Sequence
 from functools import cache
 from typing import Literal, cast
 
-from frontend.builtin.catalogue import Proc, proc_by_oid, procs_by_name, signature_of
+from frontend.builtin.procs import Proc, proc_by_oid, procs_by_name, signature_of
 from frontend.errors import SqlError
 from frontend.sql.binder.coercion import coerce
 from frontend.sql.binder.resolution import ResolvedOperator, find_operator, resolve_operator
 from frontend.sql.binder.statement import StatementBinding
 from frontend.sql.plan import logical
 from frontend.types import oids
-from frontend.types.facts import UNEQUAL, UNORDERED
+from frontend.types.pg_type import UNEQUAL, UNORDERED
 
 Volatility = Literal["i", "s", "v"]
 

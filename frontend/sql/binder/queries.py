@@ -23,7 +23,7 @@ from frontend.sql.binder.coercion import (
     to_common,
     to_specific,
 )
-from frontend.sql.binder.common_tables import bind_with, wrap_with
+from frontend.sql.binder.ctes import bind_with, wrap_with
 from frontend.sql.binder.expressions import INT4_MAX, bind, bind_elements, signed_constant
 from frontend.sql.binder.from_items import bind_from, join_sources
 from frontend.sql.binder.grouping_sets import bind_group_by

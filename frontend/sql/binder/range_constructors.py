@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from frontend.builtin.catalogue import proc_by_signature
+from frontend.builtin.procs import proc_by_signature
 from frontend.sql.binder.coercion import can_coerce, coerce
 from frontend.sql.binder.operations import call
 from frontend.sql.binder.statement import StatementBinding

@@ -14,14 +14,14 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TypeVar
 
-from frontend.builtin.catalogue import Operator, Proc, operator_named, operators_by_name, proc_by_oid, procs_by_name
-from frontend.builtin.installed import extension_operators
+from frontend.builtin.installed_extensions import extension_operators
+from frontend.builtin.procs import Operator, Proc, operator_named, operators_by_name, proc_by_oid, procs_by_name
 from frontend.errors import SqlError
 from frontend.sql.binder.coercion import can_coerce
 from frontend.sql.binder.polymorphism import unify
 from frontend.sql.binder.statement import StatementBinding
 from frontend.types import oids
-from frontend.types.facts import type_facts
+from frontend.types.pg_type import type_facts
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,7 +6,7 @@ and no other table when a change is looked at, perhaps long after it was made.
 
 from __future__ import annotations
 
-from frontend.builtin.catalogue import proc_by_signature
+from frontend.builtin.procs import proc_by_signature
 from frontend.errors import SqlError
 from frontend.sql.plan import logical
 from frontend.sql.plan.walk import walk

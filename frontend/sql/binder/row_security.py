@@ -3,7 +3,7 @@
     reading   TableSource.build ──barrier──▶ a Filter below all that the statement itself asks (`logical.Filter.security`)
     writing   INSERT, UPDATE    ──row_checks▶ conditions that every new row has to pass, before its constraints (42501)
 
-Whose policies: those of the role as which the relation is read or written (`required_rights.py`). They are for all but superusers, roles
+Whose policies: those of the role as which the relation is read or written (`required_privileges.py`). They are for all but superusers, roles
 with BYPASSRLS, and owners where the table does not say FORCE. Plans belong to a role, so a plan has the policies of one.
 
 A policy's USING is asked of rows that exist, its WITH CHECK (or else USING) of rows to come. Permissive policies are alternatives,
@@ -17,12 +17,12 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, NamedTuple
 
+from frontend.access.privileges import Principal, is_secured
 from frontend.errors import SqlError
-from frontend.rights import Principal, is_secured
 from frontend.sql.binder.coercion import to_boolean
 from frontend.sql.binder.expressions import bind
 from frontend.sql.binder.scopes import NamespaceItem, ScopeColumn
-from frontend.sql.binder.table_expressions import parse_stored, row_namespace
+from frontend.sql.binder.stored_expressions import parse_stored, row_namespace
 from frontend.sql.binder.write_targets import by_number
 from frontend.sql.plan import logical
 from frontend.types import oids
@@ -31,7 +31,7 @@ from storage.catalog.objects import Policy, Table
 if TYPE_CHECKING:
     from frontend.sql.binder.scopes import TableSource
     from frontend.sql.binder.statement import Query, StatementBinding
-    from frontend.sql.plan.required_rights import RequiredRights
+    from frontend.sql.plan.required_privileges import RequiredRights
 
 _FALSE = logical.Constant(type=oids.BOOL, value=False)
 

@@ -22,7 +22,7 @@ from frontend.sql.plan.walk import free_columns, produced_columns
 from frontend.types import oids
 
 if TYPE_CHECKING:
-    from frontend.sql.plan.required_rights import RequiredRights
+    from frontend.sql.plan.required_privileges import RequiredRights
     from storage.catalog.objects import Column, Table
 
 SYSTEM_COLUMNS: dict[str, tuple[int, int]] = {

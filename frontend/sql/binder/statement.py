@@ -16,10 +16,10 @@ from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Literal, cast
 
 from frontend.errors import SqlError
-from frontend.parameters.settings import parse_boolean, split_identifiers
+from frontend.settings.settings import parse_boolean, split_identifiers
 from frontend.sql.binder.types import Types
 from frontend.sql.plan import logical
-from frontend.sql.plan.required_rights import RequiredRights
+from frontend.sql.plan.required_privileges import RequiredRights
 from frontend.sql.plan.virtual_relations import SystemRelations, VirtualRelation
 from frontend.sql.plan.walk import walk
 from frontend.types import oids
@@ -28,7 +28,7 @@ from storage.catalog.objects import is_temporary
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from frontend.context import Context
+    from frontend.evaluation.context import Context
     from frontend.sql.binder.scopes import NamespaceItem, Source
     from frontend.sql.parser import syntax
     from storage.catalog.objects import Catalog, Table, View

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from frontend.errors import SqlError
 from frontend.sql.binder import scopes
 from frontend.sql.binder.coercion import coerce
+from frontend.sql.binder.column_names import label
 from frontend.sql.binder.expressions import bind, field_at
-from frontend.sql.binder.labels import label
 from frontend.sql.binder.statement import Query
 from frontend.sql.parser import syntax
 from frontend.sql.plan import logical

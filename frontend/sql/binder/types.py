@@ -8,15 +8,15 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from frontend.builtin import facts
-from frontend.builtin.catalogue import proc_by_oid
+from frontend.builtin import catalog_rows
+from frontend.builtin.keywords import quote_identifier
+from frontend.builtin.procs import proc_by_oid
 from frontend.errors import SqlError, unsupported
-from frontend.keywords import quote_identifier
 from frontend.sql.parser import syntax
 from frontend.sql.plan import logical
 from frontend.types import oids
 from frontend.types.characters import integer_modifier
-from frontend.types.facts import TypeFact, type_facts, type_oids_by_name
+from frontend.types.pg_type import TypeFact, type_facts, type_oids_by_name
 from frontend.types.ranges import MULTIRANGE_TYPES, RANGE_TYPES, RangeType
 from frontend.types.registry import LIKE_BUILT_IN, format_type, type_by_oid
 from frontend.types.user_types import user_range
@@ -35,7 +35,7 @@ from storage.catalog.objects import (
 )
 
 if TYPE_CHECKING:
-    from frontend.context import Context
+    from frontend.evaluation.context import Context
     from storage.catalog.objects import Catalog, Column
 
 POLYMORPHIC = frozenset(
@@ -403,8 +403,8 @@ def _is_catalog_type(names: Sequence[str]) -> bool:
     """Check whether PostgreSQL has this name for a system relation's row type or for a domain of information_schema."""
     if len(names) > 1 and names[-2] == "information_schema":
         domains = ("cardinal_number", "character_data", "sql_identifier", "time_stamp", "yes_or_no")
-        return names[-1] in domains or names[-1] in facts.information_schema_relations()
-    return (len(names) == 1 or names[-2] == "pg_catalog") and names[-1] in facts.catalog_relations()
+        return names[-1] in domains or names[-1] in catalog_rows.information_schema_relations()
+    return (len(names) == 1 or names[-2] == "pg_catalog") and names[-1] in catalog_rows.catalog_relations()
 
 
 def _interval_typmod(node: syntax.TypeName) -> int:

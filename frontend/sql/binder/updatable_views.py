@@ -21,7 +21,7 @@ from frontend.sql.binder.statement import Query, StatementBinding, has_option
 from frontend.sql.binder.targets import bind_targets
 from frontend.sql.parser import syntax
 from frontend.sql.plan import logical
-from frontend.sql.plan.required_rights import RequiredRights
+from frontend.sql.plan.required_privileges import RequiredRights
 from storage.catalog.objects import Table, View
 
 MakeItem = Callable[[Table, str, RequiredRights], NamespaceItem]

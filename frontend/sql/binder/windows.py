@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Literal
 
-from frontend.builtin.catalogue import Proc
+from frontend.builtin.procs import Proc
 from frontend.errors import SqlError
 from frontend.sql.binder.calls import bind_filter
 from frontend.sql.binder.clauses import LATERAL_HINT, check_window

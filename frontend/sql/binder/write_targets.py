@@ -8,13 +8,13 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from frontend.access.privileges import denied, object_kind
 from frontend.builtin.registry import IDENTITY_VALUE
 from frontend.errors import SqlError, unsupported
-from frontend.rights import denied, object_kind
 from frontend.sql.binder.from_items import find_relation
 from frontend.sql.binder.operations import call_by_name
 from frontend.sql.binder.statement import Query, StatementBinding
-from frontend.sql.binder.table_expressions import assign, bind_in_row, parse_stored, row_namespace
+from frontend.sql.binder.stored_expressions import assign, bind_in_row, parse_stored, row_namespace
 from frontend.sql.parser import syntax
 from frontend.sql.plan import logical
 from frontend.types import oids

@@ -15,12 +15,12 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from frontend.builtin import registry
-from frontend.builtin.catalogue import aggregate_by_oid
+from frontend.builtin.procs import aggregate_by_oid
 from frontend.errors import unsupported
+from frontend.sql.compiler.codegen import Binding, Scope
 from frontend.sql.compiler.expressions import instantiate, is_atom
 from frontend.sql.compiler.ordering import row_key_code, sort_key_code
 from frontend.sql.compiler.pipeline import Consume, Needed, Pipeline, produced, references
-from frontend.sql.compiler.source import Binding, Scope
 from frontend.sql.executor import grouping, spilling
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.equivalence import has_hash

@@ -10,16 +10,16 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from frontend.context import PLAIN_CONTEXT
 from frontend.errors import SqlError
-from frontend.sql.binder.table_expressions import bind_expression, parse_stored
+from frontend.evaluation.context import PLAIN_CONTEXT
+from frontend.sql.binder.stored_expressions import bind_expression, parse_stored
 from frontend.sql.binder.types import Types
 from frontend.sql.compiler.row_functions import row_values
 from frontend.types.user_types import set_domain_check
 from storage.catalog.objects import Catalog, Column, Domain, Table
 
 if TYPE_CHECKING:
-    from frontend.context import Context
+    from frontend.evaluation.context import Context
 
 STORED_PATH = ("pg_catalog",)
 

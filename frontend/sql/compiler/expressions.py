@@ -23,14 +23,14 @@ from typing import TYPE_CHECKING, Any
 
 from frontend.builtin import registry
 from frontend.errors import SqlError, unsupported
-from frontend.functions.json_assignment import assign_member
-from frontend.functions.json_construction import BUILDERS
-from frontend.sql.compiler.source import Binding, Function, Scope
+from frontend.sql.compiler.codegen import Binding, Function, Scope
 from frontend.sql.executor import array_assignment, values
+from frontend.sql.functions.json_assignment import assign_member
+from frontend.sql.functions.json_construction import BUILDERS
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.equivalence import has_hash
 from frontend.types import oids
-from frontend.types.jsondata import is_document
+from frontend.types.json_types import is_document
 from frontend.types.registry import hash_key, sort_key, type_by_oid
 from storage.catalog.type_oids import form_of
 from storage.encoding.records import record_class

@@ -18,11 +18,11 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
 from frontend.errors import SqlError
-from frontend.isolation.transaction import EXCLUSIVE, KEY_SHARE
-from frontend.sql.executor import key_types, ranges
-from frontend.sql.executor.action_text import action_context
+from frontend.sql.executor import key_ranges, key_types
+from frontend.sql.executor.foreign_key_context import action_context
 from frontend.sql.plan import logical
 from frontend.sql.plan.value_identity import identity
+from frontend.transaction.transaction import EXCLUSIVE, KEY_SHARE
 from frontend.types import oids
 from storage.catalog.objects import Catalog, Constraint, Index, Table
 from storage.catalog.type_oids import is_user_type
@@ -30,10 +30,10 @@ from storage.encoding.keys import KeyColumn, column_encoder, prefix, successor
 from storage.encoding.rows import table_decoder
 
 if TYPE_CHECKING:
-    from frontend.context import Context
-    from frontend.isolation.transaction import Transaction
-    from frontend.sql.compiler.writers import RowWriter
+    from frontend.evaluation.context import Context
+    from frontend.sql.compiler.row_writer import RowWriter
     from frontend.sql.executor.state import ExecutionState
+    from frontend.transaction.transaction import Transaction
 
 Row = list[Any]
 Yields = Generator[list[Any], None, None]
@@ -253,7 +253,7 @@ def _entries_maker(table: Table, index: Index) -> Callable[..., bytes]:
     storage, made_for, make = _entries_makers.get(index.oid, (0, None, None))
     if make is None or made_for is not index or storage != table.storage:
         columns = [KeyColumn(part.type, True, part.descending, part.nulls_first) for part in index.key]
-        make = ranges.key_maker(prefix(table.storage, index.index_id), columns)
+        make = key_ranges.key_maker(prefix(table.storage, index.index_id), columns)
         if len(_entries_makers) >= CACHED_MAX:
             _entries_makers.clear()
         _entries_makers[index.oid] = table.storage, index, make
@@ -348,13 +348,15 @@ class ParentFinder:
         self.parent = parent
         self.index: Index | None = None
         self._limits = [
-            (place, *ranges.INTEGER_RANGES[kind]) for place, kind in enumerate(types) if kind in ranges.INTEGER_RANGES
+            (place, *key_ranges.INTEGER_RANGES[kind])
+            for place, kind in enumerate(types)
+            if kind in key_ranges.INTEGER_RANGES
         ]
         self._rows_at = prefix(parent.storage, 0)
         if set(parent.row_key) == set(numbers):
             parts = parent.row_key
             columns = [KeyColumn(parent.columns[number - 1].type, nullable=False) for number in parts]
-            self._make_key = ranges.key_maker(self._rows_at, columns)
+            self._make_key = key_ranges.key_maker(self._rows_at, columns)
         else:
             self.index = index = _unique_index(catalog, parent, constraint)
             parts = tuple([part.number for part in index.key])
@@ -362,7 +364,7 @@ class ParentFinder:
                 KeyColumn(parent.columns[part.number - 1].type, True, part.descending, part.nulls_first)
                 for part in index.key
             ]
-            self._make_key = ranges.key_maker(prefix(parent.storage, index.index_id), columns)
+            self._make_key = key_ranges.key_maker(prefix(parent.storage, index.index_id), columns)
         self._places = [numbers.index(number) for number in parts]
 
     def find_each(self, transaction: Transaction, wanted: Sequence[Sequence[Any]]) -> list[bytes | None]:
@@ -515,7 +517,7 @@ def children(
     if None in given.values():
         return
     for number in numbers:
-        limits = ranges.INTEGER_RANGES.get(child.columns[number - 1].type)
+        limits = key_ranges.INTEGER_RANGES.get(child.columns[number - 1].type)
         if limits is not None and not limits[0] <= given[number] <= limits[1]:
             return
     start = prefix(child.storage, 0 if index is None else index.index_id) + b"".join(
@@ -576,14 +578,14 @@ class ChildTable:
 
     @cached_property
     def writer(self) -> RowWriter:
-        from frontend.sql.compiler.writers import row_writer
+        from frontend.sql.compiler.row_writer import row_writer
 
         return row_writer(self.target)
 
     def default_of(self, number: int) -> Callable[[Context], Any]:
         """A function that computes a column's default."""
         from frontend.sql.binder.write_targets import default_value
-        from frontend.sql.compiler.writers import expression_function
+        from frontend.sql.compiler.row_writer import expression_function
 
         return expression_function(default_value(self._binding, self.table.columns[number - 1]))
 
@@ -591,8 +593,8 @@ class ChildTable:
         """A value as the column stores it, by the rules of any assignment: 22003, 22001, and what a domain refuses. Of the type UNKNOWN it is NULL."""
         convert = self._assignments.get((number, value_type))
         if convert is None:
-            from frontend.sql.binder.table_expressions import assign
-            from frontend.sql.compiler.writers import expression_function
+            from frontend.sql.binder.stored_expressions import assign
+            from frontend.sql.compiler.row_writer import expression_function
 
             column, given = self.table.columns[number - 1], logical.ColumnRef(type=value_type, id=0)
             source = logical.Constant(type=value_type, value=None) if value_type == oids.UNKNOWN else given
@@ -710,8 +712,8 @@ def _told(
     required: bool = True,
 ) -> str | None:
     """DETAIL about a key; without its values where the role may not see them. Not `required`: then nothing."""
-    from frontend.rights import may_tell
-    from frontend.sql.compiler.writers import value_text
+    from frontend.access.privileges import may_tell
+    from frontend.sql.compiler.row_writer import value_text
 
     if not may_tell(context.principal, table, numbers):
         return f"Key {what}." if required else None

@@ -13,8 +13,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from frontend.sql.compiler.codegen import Scope
 from frontend.sql.compiler.pipeline import Consume, Needed, Pipeline, produced, references
-from frontend.sql.compiler.source import Scope
 from frontend.sql.executor import operators, spilling
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.physical import AccessPath, HashJoin, HashLookup, NestedLoop

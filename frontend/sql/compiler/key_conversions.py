@@ -12,15 +12,15 @@ from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from frontend.functions.comparison_operators import comparable_moment
-from frontend.sql.executor.ranges import UNBOUNDED
+from frontend.sql.executor.key_ranges import UNBOUNDED
+from frontend.sql.functions.comparison_operators import comparable_moment
 from frontend.sql.plan.physical import Conversion
 from frontend.types import oids
 from frontend.types.datetime import DATE_INFINITY, DATE_NEGATIVE_INFINITY, context_zone, is_infinite_timestamp
 from frontend.types.zones import MICROSECONDS_PER_DAY, MICROSECONDS_PER_SECOND
 
 if TYPE_CHECKING:
-    from frontend.context import Context
+    from frontend.evaluation.context import Context
 
 _DATETIMES = (oids.DATE, oids.TIMESTAMP, oids.TIMESTAMPTZ)
 _SURROGATES = range(0xD800, 0xE000)

@@ -10,9 +10,9 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
+from frontend.sql.compiler.codegen import Scope
 from frontend.sql.compiler.ordering import produce_sort, row_key_code
 from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline, produced, references
-from frontend.sql.compiler.source import Scope
 from frontend.sql.compiler.windows import produce_window
 from frontend.sql.executor import spilling
 from frontend.sql.plan import logical, walk

@@ -12,9 +12,9 @@ from contextlib import nullcontext
 from operator import itemgetter
 from typing import Any
 
+from frontend.sql.compiler.codegen import Scope
 from frontend.sql.compiler.expressions import is_atom, is_none
 from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline, produced, references
-from frontend.sql.compiler.source import Scope
 from frontend.sql.executor import operators, sorting, spilling
 from frontend.sql.plan import logical
 from frontend.sql.plan.physical import PresortedSort

@@ -18,8 +18,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
+from frontend.sql.compiler.codegen import Binding, Function, FunctionKind, Module, Scope
 from frontend.sql.compiler.expressions import Expressions, is_atom
-from frontend.sql.compiler.source import Binding, Function, FunctionKind, Module, Scope
 from frontend.sql.executor import operators, spilling
 from frontend.sql.plan import logical, walk
 

@@ -16,24 +16,24 @@ from typing import TYPE_CHECKING, Any, cast
 
 from frontend.builtin import registry
 from frontend.errors import SqlError, unsupported
-from frontend.functions.aggregates import accumulated_arrays
 from frontend.sql.compiler import (
     aggregates,
+    dml,
     joins,
-    modifications,
     ordered_runs,
     ordering,
     relations,
     scans,
-    sets,
+    set_operations,
     windows,
 )
+from frontend.sql.compiler.codegen import Binding, Function, Module, Scope
 from frontend.sql.compiler.expressions import Expressions, hashable, is_none, is_plain_equality
 from frontend.sql.compiler.pipeline import Consume, Needed, Pipeline, reference_types
-from frontend.sql.compiler.source import Binding, Function, Module, Scope
 from frontend.sql.executor import operators, values
-from frontend.sql.executor.instruments import Instrument
+from frontend.sql.executor.instrumentation import Instrument
 from frontend.sql.executor.state import Batch, ExecutionState
+from frontend.sql.functions.aggregates import accumulated_arrays
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.physical import AccessPath, HashJoin, HashLookup, NestedLoop, OneTimeFilter
 from frontend.sql.plan.walk import conjuncts
@@ -191,9 +191,9 @@ PRODUCERS: dict[type, Producer] = {
     **aggregates.PRODUCERS,
     **ordering.PRODUCERS,
     **ordered_runs.PRODUCERS,
-    **sets.PRODUCERS,
+    **set_operations.PRODUCERS,
     **windows.PRODUCERS,
-    **modifications.PRODUCERS,
+    **dml.PRODUCERS,
 }
 
 
@@ -253,7 +253,7 @@ class PlanCompiler:
             function.line("state.reader = None")
         elif self.reads:
             function.preamble.insert(0, "state.reader = state.cursor_view or state.transaction")
-        modifications.finish_statement(pipe)
+        dml.finish_statement(pipe)
         if self.tables and not module.plain:
             # A WITH query that was not read to its end refers to the state: a cycle, which would keep its rows and files.
             function.finally_run(f"{function.need('frame')}.clear()")

@@ -9,22 +9,22 @@ from typing import Any
 
 from frontend.builtin import registry
 from frontend.errors import unsupported
-from frontend.isolation import claims
+from frontend.sql.compiler.codegen import Binding, Scope
 from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline, produced, references
-from frontend.sql.compiler.source import Binding, Scope
 from frontend.sql.executor import operators, spilling, values
-from frontend.sql.executor.common_rows import CommonRows
+from frontend.sql.executor.cte_rows import CommonRows
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.physical import OneTimeFilter, VirtualPath
 from frontend.sql.plan.virtual_relations import Condition, Reading
+from frontend.transaction import locks
 from frontend.types.registry import hash_key
 from storage.encoding.records import record_class
 
 _ROW_LOCKS = {
-    "key share": claims.KEY_SHARE,
-    "share": claims.SHARE,
-    "no key update": claims.NO_KEY_UPDATE,
-    "update": claims.UPDATE,
+    "key share": locks.KEY_SHARE,
+    "share": locks.SHARE,
+    "no key update": locks.NO_KEY_UPDATE,
+    "update": locks.UPDATE,
 }
 
 VALUES_CODE_MAX = 20  # rows of VALUES that are written out as code; more become a list of tuples

@@ -8,13 +8,13 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
+from frontend.sql.compiler.codegen import Binding, Function, Module, Scope
 from frontend.sql.compiler.expressions import Expressions
 from frontend.sql.compiler.plan import PlanCompiler
-from frontend.sql.compiler.source import Binding, Function, Module, Scope
 from frontend.sql.plan import logical
 
 if TYPE_CHECKING:
-    from frontend.context import Context
+    from frontend.evaluation.context import Context
     from frontend.sql.executor.state import ExecutionState
     from storage.catalog.objects import Table
 

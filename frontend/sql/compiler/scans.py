@@ -11,10 +11,10 @@ from decimal import Decimal
 from typing import Any
 
 from frontend.sql.compiler import key_conversions
+from frontend.sql.compiler.codegen import Binding, Scope
 from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline, references
-from frontend.sql.compiler.source import Binding, Scope
-from frontend.sql.executor import inverted, operators, ranges, row_hints, spilling
-from frontend.sql.executor.stored_numbers import stored_numbers
+from frontend.sql.executor import gin, key_ranges, operators, row_hints, spilling
+from frontend.sql.executor.numeric_cache import stored_numbers
 from frontend.sql.plan import logical
 from frontend.sql.plan.physical import AccessPath, Bound, Conversion
 from frontend.types import oids
@@ -169,7 +169,7 @@ class _Reader:
         if attribute == logical.CTID:
             if self._has_integer_key and not self.table.row_key:
                 return Binding(f"divmod({self.row}[{self.table.key_columns[0] - 1}], 65536)", False)
-            tid = ranges.tid_of_integer if self._has_integer_key else ranges.tid_of
+            tid = key_ranges.tid_of_integer if self._has_integer_key else key_ranges.tid_of
             return Binding(f"{self.module.bind(tid, 'tid')}({self.key})", False)
         if attribute == logical.XMIN:
             version = self.module.bind(operators.row_version, "row_version")
@@ -216,9 +216,9 @@ def _search(reader: _Reader, path: AccessPath, scope: Scope) -> None:
     index = path.index
     assert index is not None
     pipe.row_goal = None
-    classes = inverted.index_classes(index)
+    classes = gin.index_classes(index)
     wants = [(item.part, classes[item.part].wants[item.operator]) for item in path.search]
-    search = module.bind(inverted.Search(reader.table.storage, index.index_id, wants), "search")
+    search = module.bind(gin.Search(reader.table.storage, index.index_id, wants), "search")
     operands = "".join([pipe.code(item.operand, scope) + ", " for item in path.search])
     rows = module.bind(prefix(reader.table.storage, 0), "rows_at")
     chunk, entry, value = module.fresh("c"), module.fresh("e"), module.fresh("v")
@@ -309,8 +309,8 @@ def _walk(reader: _Reader, path: AccessPath | None, scope: Scope, bounds: str | 
 def _guard(name: str, column_type: int, value_type: int) -> list[str]:
     """Tests that a looked-up value must pass: not NULL, and within the column's integer type."""
     tests = [f"{name} is not None"]
-    if column_type != value_type and column_type in ranges.INTEGER_RANGES:
-        low, high = ranges.INTEGER_RANGES[column_type]
+    if column_type != value_type and column_type in key_ranges.INTEGER_RANGES:
+        low, high = key_ranges.INTEGER_RANGES[column_type]
         tests.append(f"{low} <= {name} <= {high}")
     return tests
 
@@ -327,7 +327,7 @@ def _each(reader: _Reader, path: AccessPath, scope: Scope) -> None:
         items = f"{flattened}({pipe.code(path.many_array, scope)})"
     if path.convert is not None:
         items = _converted(pipe, key_conversions.equal_keys, path.convert, items)
-    fitting = module.bind(ranges.fitting, "fitting")
+    fitting = module.bind(key_ranges.fitting, "fitting")
     key = module.bind(hash_key(column.type), "hash_key") if hash_key(column.type) is not None else "None"
     item = module.fresh("i")
     items = f"{fitting}({items}, {column.type}, {key})"
@@ -390,12 +390,12 @@ def _getter(path: AccessPath) -> str:
 
 def _row_point(reader: _Reader, path: AccessPath, scope: Scope, names: list[str]) -> None:
     function, module = reader.function, reader.module
-    packer = ranges.integer_packer(reader.table.storage, path.key[0]) if len(path.key) == 1 else None
+    packer = key_ranges.integer_packer(reader.table.storage, path.key[0]) if len(path.key) == 1 else None
     if packer is not None:
         pack, bias = packer
         key = f"{module.bind(pack, 'pack')}({reader.table.storage}, 0, {names[0]} + {bias})"
     else:
-        maker = ranges.key_maker(prefix(reader.table.storage, 0), path.key)
+        maker = key_ranges.key_maker(prefix(reader.table.storage, 0), path.key)
         key = f"{module.bind(maker, 'make_key')}({', '.join(names)})"
     value = module.fresh("v")
     if reader.with_key:
@@ -427,7 +427,7 @@ def _hinted_point(reader: _Reader, path: AccessPath, scope: Scope, number: str) 
 def _entry_point(reader: _Reader, path: AccessPath, scope: Scope, names: list[str]) -> None:
     function, module = reader.function, reader.module
     assert path.index is not None
-    maker = ranges.key_maker(prefix(reader.table.storage, path.index.index_id), path.key)
+    maker = key_ranges.key_maker(prefix(reader.table.storage, path.index.index_id), path.key)
     entry, value, get = module.fresh("e"), module.fresh("v"), _getter(path)
     function.line(f"{entry} = {reader.reads}.{get}({module.bind(maker, 'make_key')}({', '.join(names)}))")
     with function.block(f"if {entry} is not None:"):
@@ -447,9 +447,9 @@ def _range(reader: _Reader, path: AccessPath, scope: Scope, names: list[str]) ->
     start = prefix(reader.table.storage, 0 if path.index is None else path.index.index_id)
     count = len(names)
     if path.prefix is not None:
-        maker = ranges.prefix_range_maker(start, path.key, count, path.prefix)
+        maker = key_ranges.prefix_range_maker(start, path.key, count, path.prefix)
     else:
-        maker = ranges.range_maker(
+        maker = key_ranges.range_maker(
             start,
             path.key,
             count,

@@ -9,14 +9,14 @@ from typing import Any
 
 from frontend.builtin import registry
 from frontend.errors import unsupported
-from frontend.functions.window_ranges import backward, forward
+from frontend.sql.compiler.codegen import Binding, Function, Scope
 from frontend.sql.compiler.ordering import row_key_code, sort_key_code
 from frontend.sql.compiler.pipeline import Consume, Needed, Pipeline, produced, references
-from frontend.sql.compiler.source import Binding, Function, Scope
 from frontend.sql.executor import windows
 from frontend.sql.executor.sorting import SortOrder, spill_sorted
 from frontend.sql.executor.spilling import spill_rows
 from frontend.sql.executor.window_plans import FrameSpecification, WindowCallPlan, WindowPlan
+from frontend.sql.functions.window_ranges import backward, forward
 from frontend.sql.plan import logical, walk
 from frontend.types import oids
 from frontend.types.registry import sort_key
@@ -118,8 +118,8 @@ def _call_plan(pipe: Pipeline, call: logical.WindowCall, places: tuple[int, ...]
 
 def _shift(pipe: Pipeline, expression: logical.Expression | None) -> Any:
     """range_add or range_subtract as a function of (value, offset, context)."""
+    from frontend.sql.compiler.codegen import Module
     from frontend.sql.compiler.expressions import Expressions
-    from frontend.sql.compiler.source import Module
 
     assert expression is not None
     module = Module(plain=True)

@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from frontend.access_lists import owned_by
+from frontend.access.acl import owned_by
+from frontend.access.privileges import Principal
 from frontend.errors import SqlError, unsupported
-from frontend.rights import Principal
-from frontend.sql.ddl import alter_columns, constraints, names, physical, policies, rewrite
+from frontend.sql.ddl import alter_columns, constraints, names, policies, storage_options, table_rewrite
 from frontend.sql.ddl.dependencies import Doomed, Removal
 from frontend.sql.ddl.environment import at_once
 from frontend.sql.ddl.options import INDEX_OPTIONS, TABLE_OPTIONS, VIEW_OPTIONS, checked_options
@@ -180,9 +180,11 @@ def _drop_constraint(environment: DdlEnvironment, oid: int, action: Action) -> W
     if found.kind == "p" and table.row_key:
         # Rows were stored under the key that is gone: they get hidden row ids, in a new storage.
         current = environment.draft.catalog.table(oid)
-        changed = msgspec.structs.replace(rewrite.in_new_storage(environment, current, only_moves=True), row_key=())
+        changed = msgspec.structs.replace(
+            table_rewrite.in_new_storage(environment, current, only_moves=True), row_key=()
+        )
         environment.draft.put(changed)
-        yield from rewrite.rewrite_rows(environment, msgspec.structs.replace(table, indexes=()), changed)
+        yield from table_rewrite.rewrite_rows(environment, msgspec.structs.replace(table, indexes=()), changed)
 
 
 def _validate_constraint(environment: DdlEnvironment, oid: int, action: Action) -> Work:
@@ -201,9 +203,9 @@ def _validate_constraint(environment: DdlEnvironment, oid: int, action: Action) 
     )
     environment.draft.put(changed)
     if constraint.kind == "c":
-        yield from rewrite.validate_check(environment, changed, valid)
+        yield from table_rewrite.validate_check(environment, changed, valid)
     else:
-        yield from rewrite.validate_foreign_key(environment, changed, valid)
+        yield from table_rewrite.validate_foreign_key(environment, changed, valid)
 
 
 @at_once
@@ -283,7 +285,7 @@ def _set_options(environment: DdlEnvironment, oid: int, action: Action) -> None:
 _HANDLERS: dict[str, Handler] = {
     **alter_columns.HANDLERS,
     **policies.HANDLERS,
-    **physical.HANDLERS,
+    **storage_options.HANDLERS,
     "add constraint": _add_constraint,
     "drop constraint": _drop_constraint,
     "validate constraint": _validate_constraint,

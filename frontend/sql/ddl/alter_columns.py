@@ -15,7 +15,7 @@ import msgspec
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.types import Types
 from frontend.sql.compiler.row_functions import Row
-from frontend.sql.ddl import constraints, expressions, names, renames, rewrite
+from frontend.sql.ddl import constraints, expressions, names, renames, table_rewrite
 from frontend.sql.ddl.columns import (
     COLUMNS_MAX,
     column_type,
@@ -27,9 +27,9 @@ from frontend.sql.ddl.columns import (
 from frontend.sql.ddl.dependencies import Doomed, Removal, describe_relation
 from frontend.sql.ddl.environment import at_once
 from frontend.sql.ddl.indexes import check_indexable
-from frontend.sql.ddl.sequence_definitions import altered
+from frontend.sql.ddl.sequences import altered
 from frontend.sql.parser import syntax, syntax_commands
-from frontend.system.publications import identity_index, needed_columns
+from frontend.sql.system_catalog.publications import identity_index, needed_columns
 from frontend.types import oids
 from storage.catalog.objects import AnyView, Column, Constraint, Index, Sequence, Table, View
 from storage.catalog.type_oids import is_user_type
@@ -104,7 +104,7 @@ def _fill_new_column(environment: DdlEnvironment, before: Table, after: Table, c
                 value = compute([None] * len(after.columns))[0]
             except SqlError:  # of a domain that refuses it; without rows there is nothing to refuse
                 draft.put(after)
-                for chunk in rewrite.table_rows(environment, after):
+                for chunk in table_rewrite.table_rows(environment, after):
                     if chunk:
                         raise
                 return
@@ -112,24 +112,24 @@ def _fill_new_column(environment: DdlEnvironment, before: Table, after: Table, c
             changed = with_column(after, msgspec.structs.replace(column, missing=missing))
             draft.put(changed)
             if value is None and column.not_null:
-                yield from rewrite.require_empty(environment, changed, column)
+                yield from table_rewrite.require_empty(environment, changed, column)
             return
     else:
         draft.put(after)
         if column.not_null:
-            yield from rewrite.require_empty(environment, after, column)
+            yield from table_rewrite.require_empty(environment, after, column)
         return
 
     def extend(row: list[Any]) -> list[Any]:
         row.append(None)
         row[-1] = compute(row)[0]
         if row[-1] is None and column.not_null:
-            raise rewrite.contains_null(environment, after, column)
+            raise table_rewrite.contains_null(environment, after, column)
         return row
 
-    after = rewrite.in_new_storage(environment, after)
+    after = table_rewrite.in_new_storage(environment, after)
     draft.put(after)
-    yield from rewrite.rewrite_rows(environment, before, after, extend)
+    yield from table_rewrite.rewrite_rows(environment, before, after, extend)
 
 
 def _drop_column(environment: DdlEnvironment, oid: int, action: Action) -> Work:
@@ -148,9 +148,11 @@ def _drop_column(environment: DdlEnvironment, oid: int, action: Action) -> Work:
     renames.views_follow(environment, table, environment.draft.catalog.table(oid).columns)
     if in_key:
         current = environment.draft.catalog.table(oid)
-        changed = msgspec.structs.replace(rewrite.in_new_storage(environment, current, only_moves=True), row_key=())
+        changed = msgspec.structs.replace(
+            table_rewrite.in_new_storage(environment, current, only_moves=True), row_key=()
+        )
         environment.draft.put(changed)
-        yield from rewrite.rewrite_rows(environment, table, changed)
+        yield from table_rewrite.rewrite_rows(environment, table, changed)
 
 
 # ── defaults and identity ───────────────────────────────────────────────────────────────────────────────────────────
@@ -266,7 +268,7 @@ def _set_not_null(environment: DdlEnvironment, oid: int, action: Action) -> Work
         return
     changed = with_column(table, msgspec.structs.replace(column, not_null=True))
     environment.draft.put(changed)
-    yield from rewrite.validate_not_null(environment, changed, column)
+    yield from table_rewrite.validate_not_null(environment, changed, column)
 
 
 @at_once
@@ -354,7 +356,7 @@ def alter_types(environment: DdlEnvironment, before: Table, actions: list[Action
     if not is_rewritten:
         draft.put(after)
         return
-    after = rewrite.in_new_storage(environment, after)
+    after = table_rewrite.in_new_storage(environment, after)
     draft.put(after)
     compute = expressions.row_function(environment, texts, before, [changed for _, changed in changes])
     places = [column.number - 1 for column, _ in changes]
@@ -368,11 +370,11 @@ def alter_types(environment: DdlEnvironment, before: Table, actions: list[Action
             row[place] = value
         return row
 
-    yield from rewrite.rewrite_rows(
+    yield from table_rewrite.rewrite_rows(
         environment, msgspec.structs.replace(source, columns=before.columns), after, convert
     )
     for child, constraint in references.values():
-        yield from rewrite.validate_foreign_key(environment, draft.catalog.table(child), constraint)
+        yield from table_rewrite.validate_foreign_key(environment, draft.catalog.table(child), constraint)
 
 
 def _with_type(

@@ -12,17 +12,17 @@ from copy import deepcopy
 from decimal import Decimal
 from typing import Any
 
-from frontend.builtin.catalogue import proc_by_oid, procs_by_name
-from frontend.builtin.installed import written_name
-from frontend.context import PLAIN_CONTEXT, plain_context
-from frontend.keywords import quote_identifier, quote_literal
+from frontend.builtin.installed_extensions import written_name
+from frontend.builtin.keywords import quote_identifier, quote_literal
+from frontend.builtin.procs import proc_by_oid, procs_by_name
+from frontend.evaluation.context import PLAIN_CONTEXT, plain_context
 from frontend.sql.binder.types import Types
 from frontend.sql.deparse.statements import deparse_expression
 from frontend.sql.deparse.stored_text import walk
 from frontend.sql.parser import syntax
 from frontend.sql.plan import logical
 from frontend.sql.plan.walk import walk as walk_bound
-from frontend.system.definitions import parenthesised
+from frontend.sql.system_catalog.object_ddl import parenthesised
 from frontend.types import oids
 from frontend.types.registry import is_known_type, type_by_oid
 from storage.catalog.objects import Catalog, Relation

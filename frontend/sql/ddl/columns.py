@@ -10,17 +10,17 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
-from frontend.builtin import facts as system_facts
+from frontend.access.privileges import denied
+from frontend.builtin import catalog_rows as system_facts
 from frontend.errors import SqlError, unsupported
-from frontend.rights import denied
 from frontend.sql.binder.expressions import check_collation
 from frontend.sql.binder.types import POLYMORPHIC, Types
 from frontend.sql.ddl import expressions
-from frontend.sql.ddl.sequence_definitions import SERIAL_TYPES, next_value_expression, owned_sequence
+from frontend.sql.ddl.sequences import SERIAL_TYPES, next_value_expression, owned_sequence
 from frontend.sql.parser import syntax
-from frontend.system.relations import layout_of
+from frontend.sql.system_catalog.relations import layout_of
 from frontend.types import oids
-from frontend.types.facts import type_facts
+from frontend.types.pg_type import type_facts
 from frontend.types.registry import is_supported
 from storage.catalog.objects import Column, Sequence, Table
 from storage.catalog.type_oids import is_user_type

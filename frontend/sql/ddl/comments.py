@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from frontend.access.memberships import is_admin_of, is_superuser
+from frontend.access.privileges import not_owner
 from frontend.errors import SqlError, unsupported
-from frontend.memberships import is_admin_of, is_superuser
-from frontend.rights import not_owner
 from frontend.sql.ddl import composites, domains, extensions, names, policies, publications, user_types
 from frontend.sql.ddl.environment import at_once
 from storage.catalog.objects import Relation, Role, Table, View

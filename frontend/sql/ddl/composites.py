@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from frontend.access.privileges import not_owner
 from frontend.errors import SqlError, unsupported
-from frontend.rights import not_owner
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import names
 from frontend.sql.ddl.attributes import dropped_column, tell_columns

@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING, Literal
 
 import msgspec
 
-from frontend.builtin.catalogue import cast_between, operator_named
+from frontend.access.privileges import denied
+from frontend.builtin.procs import cast_between, operator_named
 from frontend.errors import SqlError, unsupported
-from frontend.isolation.unread import keep_readable
-from frontend.rights import denied
 from frontend.sql.binder.types import Types
-from frontend.sql.ddl import expressions, indexes, names, rewrite
+from frontend.sql.ddl import expressions, indexes, names, table_rewrite
 from frontend.sql.ddl.options import INDEX_OPTIONS, checked_options
+from frontend.transaction.write_only_buffer import keep_readable
 from frontend.types import oids
 from storage.catalog.objects import Column, Constraint, Index, MaterializedView, Schema, Table, is_temporary
 from storage.optimizations import ENABLED
@@ -105,20 +105,20 @@ def _add_key(environment: DdlEnvironment, table: Table, node: syntax_commands.Co
         immediate=not node.deferrable,
     )
     changed = indexes.attach(environment, with_constraint(table, _key_constraint(index, node)), index)
-    if primary and (fresh or (yield from rewrite.is_empty(environment, changed))):
+    if primary and (fresh or (yield from table_rewrite.is_empty(environment, changed))):
         if not fresh:  # older snapshots and other transactions may know of rows there
-            changed = rewrite.in_new_storage(environment, changed, only_moves=True)
+            changed = table_rewrite.in_new_storage(environment, changed, only_moves=True)
         changed = msgspec.structs.replace(_not_null(changed, index), next_index_id=table.next_index_id)
-        environment.draft.put(*rewrite.under_primary_key(environment, changed))
+        environment.draft.put(*table_rewrite.under_primary_key(environment, changed))
     elif not fresh:
-        yield from rewrite.build_index(environment, changed, index)
+        yield from table_rewrite.build_index(environment, changed, index)
         if primary:
             changed = _not_null(changed, index)
             environment.draft.put(changed)
             if not ENABLED.late_keys:
                 for _ in keep_readable(environment.transaction):
                     yield []
-                yield from rewrite.cluster_on_primary_key(environment, changed)
+                yield from table_rewrite.cluster_on_primary_key(environment, changed)
 
 
 def _key_constraint(index: Index, node: syntax_commands.Constraint) -> Constraint:
@@ -203,7 +203,7 @@ def _adopt_index(environment: DdlEnvironment, table: Table, node: syntax_command
     environment.draft.put(_not_null(changed, index) if primary else changed, index)
     if primary:
         columns = [table.columns[number - 1] for number in sorted({part.number for part in found.key})]
-        yield from rewrite.validate_not_null(environment, table, *[each for each in columns if not each.not_null])
+        yield from table_rewrite.validate_not_null(environment, table, *[each for each in columns if not each.not_null])
 
 
 # ── checks ──────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -231,7 +231,7 @@ def _add_check(environment: DdlEnvironment, table: Table, node: syntax_commands.
     changed = with_constraint(table, constraint)
     environment.draft.put(changed)
     if not fresh and not node.not_valid:
-        yield from rewrite.validate_check(environment, changed, constraint)
+        yield from table_rewrite.validate_check(environment, changed, constraint)
 
 
 # ── foreign keys ────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -301,7 +301,7 @@ def _add_foreign_key(environment: DdlEnvironment, table: Table, node: syntax_com
     else:
         environment.draft.put(changed, _referenced_by(found, table.oid))
     if not fresh and not node.not_valid:
-        yield from rewrite.validate_foreign_key(environment, changed, constraint)
+        yield from table_rewrite.validate_foreign_key(environment, changed, constraint)
 
 
 def _check_persistence(table: Table, referenced: Table) -> None:

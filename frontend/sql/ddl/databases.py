@@ -4,7 +4,7 @@ A database is a record, and whatever names it (`storage.catalog.databases`). So 
 or gone for everybody at once. As in PostgreSQL they stand alone, outside of blocks.
 
 Nobody may be connected to a database that is dropped, renamed or copied. Of this node's sessions that is known; of other nodes it is known a second or two later in
-which databases they have some (`frontend.gateway.presence`). Who has slipped through ends when his node hears that the database is gone (`frontend.session.departures`).
+which databases they have some (`frontend.gateway.database_usage`). Who has slipped through ends when his node hears that the database is gone (`frontend.session.protocol.dropped_databases`).
 """
 
 from __future__ import annotations
@@ -14,15 +14,15 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from frontend.access_lists import owned_by
+from frontend.access.acl import owned_by
 from frontend.errors import SqlError, unsupported
-from frontend.functions.signals import pg_terminate_backend
 from frontend.sql.ddl import names
-from frontend.sql.ddl.database_copies import copy_database
 from frontend.sql.ddl.environment import at_once
 from frontend.sql.ddl.setting_values import changed_settings
+from frontend.sql.ddl.templates import copy_database
 from frontend.sql.ddl.utility_options import boolean_option
 from frontend.sql.executor.state import Sleep
+from frontend.sql.functions.signals import pg_terminate_backend
 from frontend.types.encodings import find_encoding
 from storage.catalog.objects import DATABASE_OID, Database, Role
 

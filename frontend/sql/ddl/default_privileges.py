@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from frontend import access_lists
-from frontend.access_lists import GRANTABLE_LETTERS, Access, Acl, AclKind, default_acl
+from frontend.access import acl as access_lists
+from frontend.access.acl import GRANTABLE_LETTERS, Access, Acl, AclKind, default_acl
+from frontend.access.privileges import Principal
 from frontend.errors import SqlError
-from frontend.rights import Principal
 from frontend.sql.ddl import names, privileges
 from frontend.sql.ddl.environment import at_once
 from storage.catalog.objects import Catalog, DefaultAcl

@@ -18,20 +18,20 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from frontend.builtin.catalogue import proc_by_oid
 from frontend.builtin.extensions import EXTENSIONS
-from frontend.builtin.installed import installed_functions, written_name
+from frontend.builtin.installed_extensions import installed_functions, written_name
+from frontend.builtin.keywords import quote_identifier
+from frontend.builtin.procs import proc_by_oid
 from frontend.errors import SqlError
-from frontend.keywords import quote_identifier
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import constraints, names
 from frontend.sql.ddl.attributes import dropped_column, tell_columns
-from frontend.sql.ddl.sequence_definitions import regclass_literal, regclass_literals
+from frontend.sql.ddl.sequences import regclass_literal, regclass_literals
 from frontend.sql.ddl.stored_texts import names_type
 from frontend.sql.deparse.stored_text import parse_view, parsed_expression, walk
 from frontend.sql.parser import syntax
-from frontend.system.publications import needed_columns
-from frontend.system.relations import default_operator_class, operator_class_name
+from frontend.sql.system_catalog.publications import needed_columns
+from frontend.sql.system_catalog.relations import default_operator_class, operator_class_name
 from storage.catalog.objects import (
     AnyView,
     Catalog,

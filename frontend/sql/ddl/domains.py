@@ -12,15 +12,15 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from frontend.errors import SqlError, unsupported
-from frontend.sql.binder.table_expressions import bind_expression
+from frontend.sql.binder.stored_expressions import bind_expression
 from frontend.sql.binder.types import POLYMORPHIC, Types
 from frontend.sql.compiler.domains import domains_of, value_row
-from frontend.sql.ddl import expressions, names, rewrite
+from frontend.sql.ddl import expressions, names, table_rewrite
 from frontend.sql.ddl.canonical import Word, canonical_text
 from frontend.sql.ddl.columns import refuse_unstorable, require_usage, resolve_collation
 from frontend.sql.ddl.default_privileges import first_acl
 from frontend.sql.ddl.user_types import require_free_name, require_type
-from frontend.system import registry
+from frontend.sql.system_catalog import registry
 from frontend.types.user_types import checked_in_domain
 from storage.catalog import type_oids
 from storage.catalog.objects import Column, Constraint, Domain, Field, Table, UserMultirange, UserRange
@@ -226,7 +226,7 @@ def _columns_of(environment: DdlEnvironment, domain: Domain) -> Iterator[tuple[T
 def _validate(environment: DdlEnvironment, domain: Domain) -> Work:
     """23502 or 23514 where a stored value is none of the domain as it is now."""
     for table, column in list(_columns_of(environment, domain)):
-        for chunk in rewrite.table_rows(environment, table):
+        for chunk in table_rewrite.table_rows(environment, table):
             for _, row in chunk:
                 try:
                     checked_in_domain(domain.oid, row[column.number - 1], environment.context)

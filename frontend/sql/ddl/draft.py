@@ -39,8 +39,8 @@ from typing import NamedTuple
 import msgspec
 
 from frontend.errors import SqlError, unsupported
-from frontend.isolation.temporary import own_versions
-from frontend.isolation.transaction import (
+from frontend.transaction.temporary import own_versions
+from frontend.transaction.transaction import (
     DELETE,
     INSERT,
     KEY_SHARE,

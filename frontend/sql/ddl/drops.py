@@ -9,8 +9,8 @@ from frontend.sql.binder.types import Types
 from frontend.sql.ddl import extensions, names, policies, publications, user_types
 from frontend.sql.ddl.dependencies import Doomed, Removal
 from frontend.sql.ddl.environment import at_once
-from frontend.sql.ddl.sequence_definitions import is_identity
-from frontend.system import registry
+from frontend.sql.ddl.sequences import is_identity
+from frontend.sql.system_catalog import registry
 from storage.catalog.objects import Index, Relation, Sequence, Table
 
 if TYPE_CHECKING:

@@ -16,11 +16,11 @@ from typing import TYPE_CHECKING, Any, NamedTuple, ParamSpec, Protocol, TypeVar
 from frontend.sql.executor.state import Sleep
 
 if TYPE_CHECKING:
-    from frontend.context import Context
-    from frontend.isolation.transaction import Transaction
+    from frontend.evaluation.context import Context
     from frontend.sql.ddl.draft import CatalogDraft
     from frontend.sql.parser import syntax
     from frontend.sql.plan import logical
+    from frontend.transaction.transaction import Transaction
     from storage.catalog.databases import Catalogs
     from storage.mvcc.index_jobs import Job
 

@@ -10,12 +10,12 @@ from collections.abc import Callable, Sequence
 from copy import deepcopy
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from frontend.builtin.keywords import quote_identifier
 from frontend.errors import SqlError
-from frontend.keywords import quote_identifier
 from frontend.sql.binder.queries import bind_query
 from frontend.sql.binder.scopes import TableSource
 from frontend.sql.binder.statement import Spelling, StatementBinding
-from frontend.sql.binder.table_expressions import (
+from frontend.sql.binder.stored_expressions import (
     BoundExpression,
     ExpressionKind,
     bind_expression,
@@ -29,7 +29,7 @@ from frontend.sql.deparse.statements import deparse_query
 from frontend.sql.parser import syntax
 from frontend.sql.plan import logical
 from frontend.sql.plan.walk import walk
-from frontend.system import registry
+from frontend.sql.system_catalog import registry
 from frontend.types import oids
 from storage.catalog.objects import Column, Table
 

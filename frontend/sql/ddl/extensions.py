@@ -12,14 +12,14 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from frontend.builtin.extensions import EXTENSIONS
+from frontend.builtin.keywords import quote_identifier
 from frontend.errors import SqlError, unsupported
-from frontend.keywords import quote_identifier
 from frontend.sql.ddl import names, privileges, user_types, views
 from frontend.sql.ddl.dependencies import Doomed, Removal, callers
 from frontend.sql.ddl.environment import at_once
 from frontend.sql.parser import syntax, syntax_commands
 from frontend.sql.parser.statements import parse
-from frontend.system.initial import PLPGSQL
+from frontend.sql.system_catalog.initial_objects import PLPGSQL
 from storage.catalog.objects import Extension, ExtensionType
 
 if TYPE_CHECKING:

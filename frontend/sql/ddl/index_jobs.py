@@ -21,8 +21,8 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from frontend.isolation.transaction import DELETE, INSERT, KEY_UPDATE
 from frontend.sql.ddl import names
+from frontend.transaction.transaction import DELETE, INSERT, KEY_UPDATE
 from storage.mvcc.index_jobs import Job, encode_job, job_key
 
 if TYPE_CHECKING:

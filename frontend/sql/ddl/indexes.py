@@ -11,14 +11,14 @@ from typing import TYPE_CHECKING, cast
 
 import msgspec
 
-from frontend.builtin import facts as system_facts
+from frontend.builtin import catalog_rows as system_facts
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.types import Types
-from frontend.sql.ddl import expressions, index_jobs, names, rewrite
+from frontend.sql.ddl import expressions, index_jobs, names, table_rewrite
 from frontend.sql.ddl.columns import resolve_collation
 from frontend.sql.ddl.options import INDEX_OPTIONS, checked_options
 from frontend.sql.parser import syntax
-from frontend.system.relations import ACCESS_METHODS, default_operator_class
+from frontend.sql.system_catalog.relations import ACCESS_METHODS, default_operator_class
 from frontend.types import oids
 from frontend.types.casts import is_binary_coercible
 from storage.catalog.objects import Index, IndexMethod, KeyPart, Table, is_temporary
@@ -81,7 +81,7 @@ def create_index(environment: DdlEnvironment, node: syntax_commands.CreateIndex)
         command = "CREATE INDEX CONCURRENTLY" if node.concurrently else "CREATE INDEX ASYNC"
         index_jobs.submit(environment, table, index, command)
     else:
-        yield from rewrite.build_index(environment, table, index)
+        yield from table_rewrite.build_index(environment, table, index)
     return "CREATE INDEX"
 
 
@@ -96,7 +96,7 @@ def renew(environment: DdlEnvironment, oid: int, *, concurrently: bool) -> Work:
     if concurrently:
         index_jobs.submit(environment, table, index, "REINDEX CONCURRENTLY")
     else:
-        yield from rewrite.build_index(environment, table, index)
+        yield from table_rewrite.build_index(environment, table, index)
 
 
 def check_method(method: str | None, *, unique: bool = False) -> None:

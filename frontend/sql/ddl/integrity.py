@@ -20,15 +20,15 @@ from typing import TYPE_CHECKING, NamedTuple, cast
 
 from rocksdict import Options, Rdict
 
-from frontend import functions
-from frontend.context import plain_context
+from frontend.builtin.keywords import quote_identifier
 from frontend.errors import SqlError
-from frontend.keywords import quote_identifier
+from frontend.evaluation.context import plain_context
+from frontend.sql import functions
 from frontend.sql.compiler.domains import domains_of, value_row
 from frontend.sql.compiler.foreign_keys import ParentFinder
-from frontend.sql.compiler.writers import primary_columns, value_text
+from frontend.sql.compiler.row_writer import primary_columns, value_text
 from frontend.sql.ddl import expressions
-from frontend.sql.ddl.rewrite import Row, entries_maker, index_key_text
+from frontend.sql.ddl.table_rewrite import Row, entries_maker, index_key_text
 from frontend.sql.executor.key_types import in_parent_types, types_of
 from frontend.types import oids
 from storage.catalog.objects import Catalog, Column, Constraint, Index, Table

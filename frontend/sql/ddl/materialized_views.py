@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from frontend.errors import SqlError
-from frontend.sql.compiler.writers import value_text
+from frontend.sql.compiler.row_writer import value_text
 from frontend.sql.ddl import expressions, names
 from frontend.sql.ddl.default_privileges import first_acl
 from frontend.sql.ddl.options import TABLE_OPTIONS, checked_options
-from frontend.sql.ddl.rewrite import RowSink, while_rewriting
+from frontend.sql.ddl.table_rewrite import RowSink, while_rewriting
 from frontend.sql.ddl.tables import query_columns
 from frontend.sql.deparse.stored_text import parse_view
 from storage.catalog.objects import MaterializedView, Table, is_temporary

@@ -8,11 +8,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from frontend.access.memberships import can_set_role
+from frontend.builtin.keywords import quote_identifier
 from frontend.errors import SqlError, unsupported
-from frontend.keywords import quote_identifier
-from frontend.memberships import can_set_role
-from frontend.parameters.settings import split_identifiers
-from frontend.system import registry
+from frontend.settings.settings import split_identifiers
+from frontend.sql.system_catalog import registry
 from storage.catalog.objects import (
     FIRST_TEMPORARY_OID,
     CatalogObject,

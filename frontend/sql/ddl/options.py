@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from sys import float_info
 
 from frontend.errors import SqlError
-from frontend.parameters.settings import parse_boolean
+from frontend.settings.settings import parse_boolean
 from frontend.sql.ddl.utility_options import boolean_option
 from frontend.sql.parser.syntax import Option
 

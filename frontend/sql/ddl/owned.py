@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from frontend.access_lists import Acl, owned_by
+from frontend.access.acl import Acl, owned_by
 from frontend.errors import SqlError
 from frontend.sql.ddl import names
 from frontend.sql.ddl.dependencies import Doomed, Removal, describe_relation

@@ -13,13 +13,13 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
+from frontend.access.privileges import not_owner
 from frontend.errors import SqlError
-from frontend.rights import not_owner
 from frontend.sql.binder.coercion import to_boolean
 from frontend.sql.binder.expressions import bind
 from frontend.sql.binder.scopes import PlanSource, RowSource, Source, TableSource
 from frontend.sql.binder.statement import Query, Spelling, StatementBinding
-from frontend.sql.binder.table_expressions import row_namespace
+from frontend.sql.binder.stored_expressions import row_namespace
 from frontend.sql.ddl import names
 from frontend.sql.ddl.canonical import canonical_text, qualify_functions, settle_literals
 from frontend.sql.ddl.environment import at_once
@@ -30,7 +30,7 @@ from frontend.sql.deparse.stored_text import parsed_expression, walk
 from frontend.sql.parser import syntax, syntax_commands
 from frontend.sql.plan import logical
 from frontend.sql.plan.walk import walk as walk_bound
-from frontend.system import registry
+from frontend.sql.system_catalog import registry
 from storage.catalog.objects import Policy, Table
 
 if TYPE_CHECKING:

@@ -13,8 +13,9 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
-from frontend import access_lists, memberships
-from frontend.access_lists import (
+from frontend.access import acl as access_lists
+from frontend.access import memberships
+from frontend.access.acl import (
     ALL_LETTERS,
     GRANTABLE_LETTERS,
     PUBLIC,
@@ -26,14 +27,14 @@ from frontend.access_lists import (
     options,
     text_of,
 )
-from frontend.builtin.catalogue import procs_by_name
+from frontend.access.privileges import BuiltinKind, Principal, builtin_access, denied, object_kind
+from frontend.builtin.procs import procs_by_name
 from frontend.errors import SqlError, unsupported
-from frontend.rights import BuiltinKind, Principal, builtin_access, denied, object_kind
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import names
 from frontend.sql.ddl.databases import find_database
 from frontend.sql.ddl.environment import at_once
-from frontend.system import registry
+from frontend.sql.system_catalog import registry
 from storage.catalog.objects import BuiltinAcl, Domain, Index, Schema, Sequence, Table, UserType, View
 
 if TYPE_CHECKING:

@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING, NamedTuple, NoReturn
 
 import msgspec
 
-from frontend.access_lists import owned_by
-from frontend.context import plain_context
+from frontend.access.acl import owned_by
+from frontend.access.privileges import Principal, not_owner, object_kind
 from frontend.errors import SqlError
-from frontend.parameters.settings import split_identifiers
-from frontend.rights import Principal, not_owner, object_kind
+from frontend.evaluation.context import plain_context
+from frontend.settings.settings import split_identifiers
 from frontend.sql.binder.row_filters import ONLY_SIMPLE, check_row_filter, invalid_filter
-from frontend.sql.binder.table_expressions import bind_expression
+from frontend.sql.binder.stored_expressions import bind_expression
 from frontend.sql.compiler.row_functions import row_test
 from frontend.sql.ddl import names
 from frontend.sql.ddl.canonical import canonical_text
@@ -26,8 +26,8 @@ from frontend.sql.ddl.environment import at_once
 from frontend.sql.ddl.utility_options import boolean_option
 from frontend.sql.deparse.stored_text import walk
 from frontend.sql.parser import syntax, syntax_commands
-from frontend.system import registry
-from frontend.system.publications import bound_filter, is_publishable
+from frontend.sql.system_catalog import registry
+from frontend.sql.system_catalog.publications import bound_filter, is_publishable
 from storage.catalog.objects import (
     PG_CATALOG_OID,
     SYS_SCHEMA_OID,

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from frontend.builtin import facts
-from frontend.builtin.catalogue import procs_by_name
+from frontend.builtin import catalog_rows
+from frontend.builtin.procs import procs_by_name
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.types import POLYMORPHIC, Types
 from frontend.sql.ddl import names
@@ -13,7 +13,7 @@ from frontend.sql.ddl.columns import resolve_collation
 from frontend.sql.ddl.default_privileges import first_acl
 from frontend.sql.ddl.environment import at_once
 from frontend.sql.ddl.user_types import require_free_name
-from frontend.system.relations import ACCESS_METHODS, default_operator_class
+from frontend.sql.system_catalog.relations import ACCESS_METHODS, default_operator_class
 from frontend.types import oids
 from frontend.types.casts import is_binary_coercible
 from frontend.types.characters import truncate_name
@@ -94,7 +94,7 @@ def _operator_class(types: Types, subtype: int, named: TypeName | None) -> int:
             raise SqlError("42704", message, hint=hint)
         return found
     name = named.names[-1]
-    for oid, method, class_name, _, _, _, input_type, is_default, _ in facts.builtin_rows("pg_opclass"):
+    for oid, method, class_name, _, _, _, input_type, is_default, _ in catalog_rows.builtin_rows("pg_opclass"):
         if method == ACCESS_METHODS["btree"] and class_name == name:
             if not is_binary_coercible(subtype, input_type):
                 raise SqlError("42804", f'operator class "{name}" does not accept data type {types.name(subtype)}')

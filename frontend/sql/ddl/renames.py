@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from frontend.access_lists import owned_by
+from frontend.access.acl import owned_by
 from frontend.errors import SqlError, unsupported
 from frontend.sql.ddl import databases, names, policies, publications, user_types
 from frontend.sql.ddl.environment import at_once
 from frontend.sql.ddl.roles import check_role_name, require_administrator
-from frontend.sql.ddl.sequence_definitions import regclass_literal, regclass_literals, renamed_in
+from frontend.sql.ddl.sequences import regclass_literal, regclass_literals, renamed_in
 from frontend.sql.ddl.view_text import spell_out_joins
 from frontend.sql.deparse.statements import deparse_query
 from frontend.sql.deparse.stored_text import (
@@ -28,7 +28,7 @@ from frontend.sql.deparse.stored_text import (
     view_following_columns,
     view_with_relation_renamed,
 )
-from frontend.system import registry
+from frontend.sql.system_catalog import registry
 from storage.catalog.objects import (
     AnyView,
     CatalogObject,

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
+from frontend.access.memberships import best_grantor, has_privileges_of, is_admin_of, is_superuser, roles_of
 from frontend.errors import SqlError
-from frontend.memberships import best_grantor, has_privileges_of, is_admin_of, is_superuser, roles_of
 from frontend.sql.ddl import names
 from frontend.sql.ddl.environment import at_once
 from storage.catalog.objects import BOOTSTRAP_ROLE_OID, DATABASE_OWNER_ROLE_OID, Catalog, Membership, Role

@@ -10,15 +10,15 @@ from typing import TYPE_CHECKING, TypedDict
 
 import msgspec
 
+from frontend.access.memberships import is_admin_of, is_superuser
 from frontend.errors import SqlError, unsupported
-from frontend.memberships import is_admin_of, is_superuser
 from frontend.sql.ddl import names, role_grants
 from frontend.sql.ddl.databases import find_database
 from frontend.sql.ddl.environment import at_once
 from frontend.sql.ddl.setting_values import changed_settings
 from frontend.sql.parser import syntax_commands
-from frontend.types.stored_moments import stored_moment
-from frontend.wire.authentication import make_verifier, parse_verifier, password_matches
+from frontend.types.catalog_timestamps import stored_moment
+from frontend.wire.auth.scram import make_verifier, parse_verifier, password_matches
 from storage.catalog.objects import BOOTSTRAP_ROLE_OID, DATABASE_OID, FIRST_USER_OID, Database, Membership, Role
 
 if TYPE_CHECKING:

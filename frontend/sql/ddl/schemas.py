@@ -8,7 +8,7 @@ from frontend.errors import SqlError
 from frontend.sql.ddl import names
 from frontend.sql.ddl.default_privileges import first_acl
 from frontend.sql.parser import syntax, syntax_commands
-from frontend.system import registry
+from frontend.sql.system_catalog import registry
 from storage.catalog.objects import Schema
 
 if TYPE_CHECKING:

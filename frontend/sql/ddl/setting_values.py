@@ -8,7 +8,7 @@ from frontend.errors import SqlError
 from frontend.sql.parser import syntax, syntax_commands
 
 if TYPE_CHECKING:
-    from frontend.context import Context
+    from frontend.evaluation.context import Context
     from frontend.sql.ddl.environment import DdlEnvironment
 
 

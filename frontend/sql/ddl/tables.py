@@ -25,8 +25,8 @@ from frontend.sql.ddl.columns import (
 from frontend.sql.ddl.default_privileges import first_acl
 from frontend.sql.ddl.environment import at_once
 from frontend.sql.ddl.options import TABLE_OPTIONS, checked_options, without_oids
-from frontend.sql.ddl.rewrite import RowSink
-from frontend.sql.ddl.sequence_definitions import owned_sequence
+from frontend.sql.ddl.sequences import owned_sequence
+from frontend.sql.ddl.table_rewrite import RowSink
 from frontend.sql.parser import syntax, syntax_commands
 from frontend.types import oids
 from storage.catalog.objects import Column, Constraint, Index, KeyPart, Sequence, Table, View, is_temporary

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from frontend.errors import SqlError
-from frontend.sql.ddl import names, rewrite
+from frontend.sql.ddl import names, table_rewrite
 from frontend.sql.ddl.environment import at_once
-from frontend.sql.ddl.sequence_definitions import restarted
+from frontend.sql.ddl.sequences import restarted
 from storage.catalog.objects import Sequence, Table
 
 if TYPE_CHECKING:
@@ -58,7 +58,7 @@ def truncate(environment: DdlEnvironment, node: syntax.Truncate) -> str:
         msgspec.structs.replace(table, storage=draft.new_storage_id(table.oid), generation=table.generation + 1)
         for table in chosen.values()
     ]
-    records = [record for table in emptied for record in rewrite.under_primary_key(environment, table)]
+    records = [record for table in emptied for record in table_rewrite.under_primary_key(environment, table)]
     # All at once: each `put` copies the catalog, and test suites empty hundreds of tables after each test.
     draft.put(*records, *[restarted(environment, sequence) for sequence in owned])
     return "TRUNCATE TABLE"

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from frontend.access_lists import owned_by
+from frontend.access.acl import owned_by
+from frontend.access.privileges import Principal
 from frontend.errors import SqlError, unsupported
-from frontend.rights import Principal
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import names
 from frontend.sql.ddl.default_privileges import first_acl

@@ -15,7 +15,7 @@ from frontend.sql.binder.statement import Query, Spelling, StatementBinding
 from frontend.sql.binder.types import Types
 from frontend.sql.parser import syntax
 from frontend.sql.plan import logical
-from frontend.system import registry
+from frontend.sql.system_catalog import registry
 from storage.catalog.objects import Sequence, Table, View
 
 if TYPE_CHECKING:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from frontend.keywords import KEYWORDS, PLAIN_IDENTIFIER, quote_identifier, quote_literal
+from frontend.builtin.keywords import KEYWORDS, PLAIN_IDENTIFIER, quote_identifier, quote_literal
 from frontend.sql.parser import syntax
 from frontend.sql.parser.syntax import Expression, Select, TypeName
 

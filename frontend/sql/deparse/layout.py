@@ -16,8 +16,8 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import TypeGuard
 
-from frontend.keywords import quote_identifier
-from frontend.sql.binder.labels import NO_NAME, label
+from frontend.builtin.keywords import quote_identifier
+from frontend.sql.binder.column_names import NO_NAME, label
 from frontend.sql.deparse.statements import Deparser
 from frontend.sql.deparse.stored_text import walk
 from frontend.sql.parser import syntax

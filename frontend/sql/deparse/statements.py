@@ -15,8 +15,8 @@ the whole corpus of statements.
 
 from __future__ import annotations
 
+from frontend.builtin.keywords import quote_identifier, quote_literal
 from frontend.errors import SqlError
-from frontend.keywords import quote_identifier, quote_literal
 from frontend.sql.deparse.expressions import PARENTHESISED_SYNTAX, ExpressionDeparser, qualified
 from frontend.sql.parser import syntax
 from frontend.sql.parser.syntax import Expression, FromItem, Select, Target, TypeName

@@ -18,7 +18,7 @@ from storage.catalog.objects import Constraint, Table
 from storage.catalog.type_oids import form_of
 
 if TYPE_CHECKING:
-    from frontend.context import Context
+    from frontend.evaluation.context import Context
 
 Values = tuple[Any, ...]
 Convert = Callable[[Any, "Context"], Any]

@@ -12,9 +12,9 @@ from time import perf_counter
 from typing import Any
 
 from frontend.errors import SqlError
-from frontend.isolation.transaction import Transaction
-from frontend.isolation.visibility import Reader
 from frontend.sql.executor.values import flattened
+from frontend.transaction.transaction import Transaction
+from frontend.transaction.visibility import Reader
 
 __all__ = [
     "NULL_HIGH", "NULL_LOW", "Descending", "Stop", "flattened", "perf_counter", "quantified_rows",

@@ -23,12 +23,12 @@ from struct import Struct
 from typing import TYPE_CHECKING, Any
 from weakref import WeakValueDictionary
 
-from frontend.sql.executor import ranges
+from frontend.sql.executor import key_ranges
 from storage.catalog.objects import Index, Table
 from storage.encoding import keys
 
 if TYPE_CHECKING:
-    from frontend.isolation.visibility import Reader
+    from frontend.transaction.visibility import Reader
 
 BLOCKS_MAX = 16_384
 """Of all tables together: 32 MiB, for four million keys."""
@@ -114,7 +114,7 @@ def row_finder(
     """
     storage, place = table.storage, index.key[0].number - 1
     entries_at, rows_at = keys.prefix(storage, index.index_id), keys.prefix(storage, 0)
-    make_key = ranges.key_maker(entries_at, [column])
+    make_key = key_ranges.key_maker(entries_at, [column])
     hints = _room.hints.setdefault(entries_at, _Hints())
     block_of = hints.blocks.get
 

@@ -21,9 +21,9 @@ from frontend.sql.executor.temporary_files import TemporaryFiles
 from storage.optimizations import ENABLED
 
 if TYPE_CHECKING:
-    from frontend.context import Context
-    from frontend.isolation.transaction import Transaction
-    from frontend.isolation.visibility import Reader
+    from frontend.evaluation.context import Context
+    from frontend.transaction.transaction import Transaction
+    from frontend.transaction.visibility import Reader
 
 WORK_BYTES_MAX = 64 << 20
 HELD_BYTES_MAX = 512 << 20
@@ -50,7 +50,7 @@ class ExecutionState:
     Attributes:
         transaction: what the plan writes to, and what its constraints are checked against.
         cursor_view: the transaction as it was when a cursor or portal began, if other statements may run between its rows.
-        reader: what all scans of the plan read; the plan sets it when it begins (`frontend.isolation.visibility`).
+        reader: what all scans of the plan read; the plan sets it when it begins (`frontend.transaction.visibility`).
         parameters: decoded values of $1…$n, in order.
         context: what expressions may ask of the session.
         processed: rows inserted, updated or deleted by the statement proper (for the command tag); for SELECT the session

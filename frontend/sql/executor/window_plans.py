@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from frontend.builtin.registry import WindowFunction
 
 if TYPE_CHECKING:
-    from frontend.context import Context
+    from frontend.evaluation.context import Context
 
 
 @dataclass(frozen=True, slots=True)

@@ -25,7 +25,7 @@ from frontend.sql.executor.window_plans import FrameSpecification, WindowCallPla
 from frontend.sql.executor.window_streams import compute_on_disk
 
 if TYPE_CHECKING:
-    from frontend.context import Context
+    from frontend.evaluation.context import Context
     from frontend.sql.executor.state import ExecutionState
 
 EMPTY: list[Any] = []

@@ -16,7 +16,6 @@ from typing import Literal
 
 from frontend.errors import SqlError, unsupported
 from frontend.sql.parser import syntax
-from frontend.sql.parser.cursor import COLUMN_NAMES, NEGATABLE, SYMBOLS, TYPE_FUNCTION_NAMES
 from frontend.sql.parser.json import JSON_CONSTRUCTORS, JsonParser
 from frontend.sql.parser.syntax import (
     BooleanExpression,
@@ -27,6 +26,7 @@ from frontend.sql.parser.syntax import (
     Operator,
     TypeName,
 )
+from frontend.sql.parser.token_stream import COLUMN_NAMES, NEGATABLE, SYMBOLS, TYPE_FUNCTION_NAMES
 from frontend.sql.parser.types import TYPE_CONTINUATIONS, TYPE_KEYWORDS
 
 OR, AND, NOT, IS, COMPARISON, MATCH, ESCAPE, OTHER, SUM, PRODUCT, POWER, AT, COLLATE, SIGN, CAST = range(1, 16)

@@ -24,8 +24,8 @@ from decimal import Decimal
 
 from frontend.errors import SqlError
 from frontend.sql.parser.syntax import LiftedKind
-from frontend.types.decimals import parse_numeric
 from frontend.types.integers import saturating_int
+from frontend.types.numeric import parse_numeric
 
 Literal = int | Decimal | str
 

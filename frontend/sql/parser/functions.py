@@ -10,8 +10,8 @@ from typing import Literal
 
 from frontend.errors import SqlError, unsupported
 from frontend.sql.parser import syntax
-from frontend.sql.parser.cursor import COLUMN_NAMES, LABELS, SYMBOLS, TYPE_FUNCTION_NAMES
 from frontend.sql.parser.syntax import Constant, Expression, FunctionCall, TypeName, WindowDefinition
+from frontend.sql.parser.token_stream import COLUMN_NAMES, LABELS, SYMBOLS, TYPE_FUNCTION_NAMES
 from frontend.sql.parser.types import TypeParser
 
 AFTER_PLACE = frozenset(("EOF", ";", ",", ")", "asc", "desc", "using", "nulls", "limit", "offset", "fetch", "for"))

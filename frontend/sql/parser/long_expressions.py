@@ -20,8 +20,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from frontend.errors import SqlError
-from frontend.sql.parser.fingerprint import INTEGER_MAX, is_unusual
-from frontend.sql.parser.long_values import (
+from frontend.sql.parser.bulk_values import (
     BEGINNING,
     BEGINNING_MAX,
     CUT_AT_ONCE,
@@ -31,6 +30,7 @@ from frontend.sql.parser.long_values import (
     LongValues,
     column_of,
 )
+from frontend.sql.parser.fingerprint import INTEGER_MAX, is_unusual
 from frontend.types import oids
 
 SHAPES_MAX = 64

@@ -12,8 +12,8 @@ from frontend.errors import SqlError, unsupported
 from frontend.sql.parser import syntax
 from frontend.sql.parser import syntax_commands as commands
 from frontend.sql.parser.alter import AlterParser
-from frontend.sql.parser.cursor import COLUMN_NAMES, TYPE_FUNCTION_NAMES
 from frontend.sql.parser.tables import RELATION_KINDS
+from frontend.sql.parser.token_stream import COLUMN_NAMES, TYPE_FUNCTION_NAMES
 
 # first words after CREATE or ALTER → the words that name the refused statement
 REFUSED_KINDS = (

@@ -11,9 +11,9 @@ from typing import Literal, TypeVar
 
 from frontend.errors import SqlError, unsupported
 from frontend.sql.parser import syntax
-from frontend.sql.parser.cursor import BARE, COLUMN_NAMES, LABELS, TYPE_FUNCTION_NAMES
 from frontend.sql.parser.expressions import CALLS, PRECEDENCE, QUERY_START, SQL_VALUES, ExpressionParser
 from frontend.sql.parser.syntax import ColumnReference, Expression, FromItem, Select, Target
+from frontend.sql.parser.token_stream import BARE, COLUMN_NAMES, LABELS, TYPE_FUNCTION_NAMES
 
 AnyStatement = TypeVar("AnyStatement", bound=syntax.Statement)
 

@@ -7,7 +7,7 @@ from typing import Literal
 from frontend.errors import SqlError
 from frontend.sql.parser import syntax
 from frontend.sql.parser import syntax_commands as commands
-from frontend.sql.parser.cursor import COLUMN_NAMES, LABELS
+from frontend.sql.parser.token_stream import COLUMN_NAMES, LABELS
 from frontend.sql.parser.user_types import UserTypeParser
 
 ROLE_FLAGS = {

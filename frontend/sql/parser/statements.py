@@ -19,11 +19,11 @@ import msgspec
 
 from frontend.errors import SqlError
 from frontend.sql.parser import syntax
-from frontend.sql.parser.commands import CommandParser
-from frontend.sql.parser.dialect import tokenize
 from frontend.sql.parser.fingerprint import literals_of
+from frontend.sql.parser.lexer import tokenize
 from frontend.sql.parser.syntax import Expression, LiftedKind, Select, Statement, TypeName
 from frontend.sql.parser.syntax_commands import CreateTable
+from frontend.sql.parser.utility import CommandParser
 
 
 class Parsed(msgspec.Struct):

@@ -7,8 +7,8 @@ from typing import Literal
 from frontend.errors import SqlError, unsupported
 from frontend.sql.parser import syntax
 from frontend.sql.parser import syntax_commands as commands
-from frontend.sql.parser.changes import ChangeParser
-from frontend.sql.parser.cursor import COLUMN_NAMES, NEGATABLE, TYPE_FUNCTION_NAMES
+from frontend.sql.parser.dml import ChangeParser
+from frontend.sql.parser.token_stream import COLUMN_NAMES, NEGATABLE, TYPE_FUNCTION_NAMES
 
 LIKE_PARTS = (
     "comments",

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from frontend.errors import SqlError
-from frontend.sql.parser.cursor import TYPE_FUNCTION_NAMES, Cursor
 from frontend.sql.parser.syntax import Constant, Expression, TypeName
+from frontend.sql.parser.token_stream import TYPE_FUNCTION_NAMES, Cursor
 
 # keywords that are types of their own in the grammar → the catalogue's name
 SIMPLE_TYPES = {

@@ -24,7 +24,7 @@ from frontend.sql.plan.value_identity import identity
 if TYPE_CHECKING:
     from dataclasses import dataclass
 
-    from frontend.sql.plan.required_rights import RequiredRights
+    from frontend.sql.plan.required_privileges import RequiredRights
     from frontend.types.casts import CastPath
     from storage.catalog.objects import Constraint, Index, Table
 else:
@@ -358,7 +358,7 @@ class Plan:
 class Scan(Plan):
     """All visible rows of a table. `attributes[i]` is the attribute number (or a pseudo one) behind columns[i].
 
-    The planner fills `path` (see access.py) and may absorb filters into it. `repeated` are those attributes of which it knows that they have
+    The planner fills `path` (see access_paths.py) and may absorb filters into it. `repeated` are those attributes of which it knows that they have
     few different values.
     """
 
@@ -371,7 +371,7 @@ class Scan(Plan):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VirtualScan(Plan):
-    """A relation of pg_catalog, information_schema or sys: rows are made by `frontend.system` when asked.
+    """A relation of pg_catalog, information_schema or sys: rows are made by `frontend.sql.system_catalog` when asked.
 
     `relation` has `.name` and `rows(context) -> Iterable[tuple]` in the order of its declared columns; `positions[i]` is the
     index in such a tuple behind columns[i]. The planner fills `path` for relations that want to know conditions (`physical.VirtualPath`).

@@ -17,7 +17,7 @@ from frontend.sql.plan.walk import NOT_EVALUATED, expressions_of
 if TYPE_CHECKING:
     from dataclasses import dataclass
 
-    from frontend.context import Context
+    from frontend.evaluation.context import Context
     from storage.catalog.objects import Index
     from storage.encoding.keys import KeyColumn
 else:

@@ -1,4 +1,4 @@
-"""Relations whose rows are made when asked for, as the binder and the plans know them; `frontend.system` has them."""
+"""Relations whose rows are made when asked for, as the binder and the plans know them; `frontend.sql.system_catalog` has them."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 if TYPE_CHECKING:
-    from frontend.context import Context
+    from frontend.evaluation.context import Context
     from storage.catalog.objects import Sequence as SequenceRecord
 
 
@@ -87,7 +87,7 @@ class VirtualRelation(Protocol):
 
 
 class SystemRelations(Protocol):
-    """The registry of virtual relations (`frontend.system`)."""
+    """The registry of virtual relations (`frontend.sql.system_catalog`)."""
 
     def find(self, schema: str, name: str) -> VirtualRelation | None:
         """The virtual relation of this schema and name, or None."""

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from frontend.builtin import catalogue
+from frontend.builtin import procs
 from frontend.sql.plan import logical
 from frontend.types import oids
 from frontend.types.datetime import (
@@ -47,13 +47,13 @@ def by_date(expression: logical.Expression) -> logical.Expression:
             if operator == "=":
                 return expression
             operator = _WITHIN_A_DAY[operator]
-    found = catalogue.operator_named(operator, oids.DATE, oids.DATE)
+    found = procs.operator_named(operator, oids.DATE, oids.DATE)
     assert found is not None
-    procedure = catalogue.proc_by_oid(found.function)
+    procedure = procs.proc_by_oid(found.function)
     return replace(
         expression,
         proc_oid=found.function,
-        signature=catalogue.signature_of(procedure),
+        signature=procs.signature_of(procedure),
         arguments=(date, logical.Constant(type=oids.DATE, position=moment.position, value=day)),
         operator=operator,
     )

@@ -24,9 +24,9 @@ from frontend.sql.compiler.pipeline import produced, references
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.physical import AccessPath, HashJoin, NestedLoop
 from frontend.sql.plan.walk import conjuncts
-from frontend.sql.planner.access import SEEK_COST, candidates, conjunction, filtered, shapes, stripped
-from frontend.sql.planner.equalities import implied, independent, separates_equal_values
-from frontend.sql.planner.estimates import Estimates, fixed_columns, reference_to
+from frontend.sql.planner.access_paths import SEEK_COST, candidates, conjunction, filtered, shapes, stripped
+from frontend.sql.planner.cost import Estimates, fixed_columns, reference_to
+from frontend.sql.planner.equivalence_classes import implied, independent, separates_equal_values
 from storage.catalog.objects import Catalog
 from storage.optimizations import ENABLED
 

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from functools import cache
 
-from frontend.builtin import facts
-from frontend.builtin.catalogue import proc_by_signature
+from frontend.builtin import catalog_rows
+from frontend.builtin.procs import proc_by_signature
 from frontend.sql.plan import logical, walk
 from frontend.sql.planner.probes import is_known_at_start
 from frontend.types import oids
@@ -35,9 +35,9 @@ _PLAIN = (
 
 @cache
 def _leakproof_functions() -> frozenset[int]:
-    names = [column.name for column in facts.catalog_relations()["pg_proc"].columns]
+    names = [column.name for column in catalog_rows.catalog_relations()["pg_proc"].columns]
     oid, flag = names.index("oid"), names.index("proleakproof")
-    return frozenset([row[oid] for row in facts.builtin_rows("pg_proc") if row[flag]])
+    return frozenset([row[oid] for row in catalog_rows.builtin_rows("pg_proc") if row[flag]])
 
 
 def is_leakproof(condition: logical.Expression) -> bool:

@@ -12,10 +12,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from frontend.builtin import catalogue
+from frontend.builtin import procs
 from frontend.sql.plan import logical, walk
-from frontend.sql.planner.access import stripped
-from frontend.sql.planner.estimates import reference_to
+from frontend.sql.planner.access_paths import stripped
+from frontend.sql.planner.cost import reference_to
 from frontend.sql.planner.leakproof import is_leakproof
 from frontend.sql.planner.probes import is_known_at_start
 from frontend.types import oids
@@ -44,12 +44,12 @@ def row_count(terms: Sequence[logical.Expression | None]) -> logical.Expression 
 
 
 def _arithmetic(operator: str, left: logical.Expression, right: logical.Expression) -> logical.Expression:
-    found = catalogue.operator_named(operator, left.type, right.type)
+    found = procs.operator_named(operator, left.type, right.type)
     assert found is not None
     return logical.Call(
         type=oids.INT8,
         proc_oid=found.function,
-        signature=catalogue.signature_of(catalogue.proc_by_oid(found.function)),
+        signature=procs.signature_of(procs.proc_by_oid(found.function)),
         arguments=(left, right),
         strict=True,
         volatile="i",

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from frontend.builtin import catalogue
+from frontend.builtin import procs
 from frontend.builtin.registry import SCALARS
 from frontend.sql.plan import logical
 from frontend.types import oids
@@ -37,9 +37,9 @@ def _negated(operand: logical.Expression) -> logical.Expression:
         return replace(operand, negated=not operand.negated)
     if isinstance(operand, logical.Call) and operand.operator in _OPPOSITES and len(operand.arguments) == 2:
         types = [argument.type for argument in operand.arguments]
-        opposite = catalogue.operator_named(_OPPOSITES[operand.operator], *types)
+        opposite = procs.operator_named(_OPPOSITES[operand.operator], *types)
         if opposite is not None and all(map(is_indexable, types)):
-            signature = catalogue.signature_of(catalogue.proc_by_oid(opposite.function))
+            signature = procs.signature_of(procs.proc_by_oid(opposite.function))
             if signature.partition("(")[2] == operand.signature.partition("(")[2] and signature in SCALARS:
                 return replace(operand, proc_oid=opposite.function, signature=signature, operator=opposite.name)
     return logical.Not(type=oids.BOOL, position=operand.position, operand=operand)

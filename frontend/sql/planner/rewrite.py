@@ -19,17 +19,17 @@ from dataclasses import replace
 
 from frontend.builtin import registry
 from frontend.errors import SqlError
-from frontend.heavy import Heavy
-from frontend.safepoints import OPTIONAL
+from frontend.evaluation.large_values import Heavy
+from frontend.evaluation.safepoints import OPTIONAL
 from frontend.sql.compiler.expressions import is_plain_equality
 from frontend.sql.compiler.pipeline import produced, references
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.equivalence import has_hash
 from frontend.sql.plan.walk import conjuncts
-from frontend.sql.planner.access import conjunction, filtered, has_subquery
-from frontend.sql.planner.common_tables import can_be_copied, in_place_of, renumbered
+from frontend.sql.planner.access_paths import conjunction, filtered, has_subquery
+from frontend.sql.planner.ctes import can_be_copied, in_place_of, renumbered
 from frontend.sql.planner.date_comparisons import by_date
-from frontend.sql.planner.equalities import separates_equal_values
+from frontend.sql.planner.equivalence_classes import separates_equal_values
 from frontend.sql.planner.leakproof import is_leakproof, stable_operand
 from frontend.sql.planner.negations import inward
 from frontend.sql.planner.subqueries import pulled_up, split, without_match

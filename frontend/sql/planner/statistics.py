@@ -2,7 +2,7 @@
 
 Rows are counted while they are written (`storage.mvcc.row_counts`). Values are known from samples: ANALYZE stores what it has found in the reserved relation
 of statistics, like any other row, so that it travels with the journal; beside that each node looks at its tables by itself, when much has
-changed (`frontend.gateway.analyzing`). The newer one counts.
+changed (`frontend.gateway.auto_analyze`). The newer one counts.
 
 **Plans** are kept, and are right for tables of the size that they were made for. `version` changes when tables have become several times larger or
 smaller, or their values are others; then plans are made anew, each when it is asked for.
@@ -15,15 +15,15 @@ from typing import TYPE_CHECKING, Protocol
 
 import msgspec
 
-from frontend.information import TableActivity
-from frontend.isolation.transaction import UNCHECKED
-from frontend.sql.planner.analysis import Analysis, IndexedExpression, KnownColumn
+from frontend.evaluation.system_information import TableActivity
+from frontend.sql.planner.sampling import Analysis, IndexedExpression, KnownColumn
+from frontend.transaction.transaction import UNCHECKED
 from storage.catalog.objects import STATISTICS_STORAGE_ID, is_temporary
 from storage.encoding.keys import prefix
 from storage.encoding.rows import encode_row, row_decoder
 
 if TYPE_CHECKING:
-    from frontend.isolation.transaction import Transaction
+    from frontend.transaction.transaction import Transaction
     from storage.catalog.objects import Table
     from storage.local.temporary_tables import TemporaryStore
     from storage.view import View

@@ -14,7 +14,7 @@ from typing import Literal
 from frontend.sql.compiler.pipeline import produced, references
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.walk import conjuncts
-from frontend.sql.planner.access import conjunction, filtered, has_subquery
+from frontend.sql.planner.access_paths import conjunction, filtered, has_subquery
 from frontend.sql.planner.nullability import never_null
 from frontend.types import oids
 from storage.optimizations import ENABLED

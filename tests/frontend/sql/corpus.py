@@ -10,7 +10,7 @@ import random
 from collections.abc import Iterator
 from pathlib import Path
 
-from frontend.sql.parser.dialect import tokenize
+from frontend.sql.parser.lexer import tokenize
 
 _WORDS = (
     "select from where ( ) , as on not null 1 'x' a and or in is . * + :: int by with order set table all any between "

@@ -15,8 +15,8 @@ from typing import Any
 import pytest
 
 from deploy import cli
-from frontend.isolation.transaction import Transaction
-from frontend.session import runner
+from frontend.session.state import runner
+from frontend.transaction.transaction import Transaction
 
 
 def counter(path: Path) -> memoryview:

@@ -15,8 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from frontend.errors import SqlError
-from frontend.functions import load
-from frontend.information import (
+from frontend.evaluation.system_information import (
     AccessRuleRow,
     ColumnValues,
     CursorRow,
@@ -32,20 +31,21 @@ from frontend.information import (
     StatementRow,
     TableActivity,
 )
-from frontend.isolation.transaction import Transaction
-from frontend.isolation.verdicts import refusal
-from frontend.session.ddl import DDL_STATEMENTS, run_statement
+from frontend.session.commands.ddl import DDL_STATEMENTS, run_statement
 from frontend.sql.binder import bind
 from frontend.sql.compiler.plan import compile_plan
 from frontend.sql.ddl.draft import CatalogDraft, IdentifierAllocator
 from frontend.sql.ddl.environment import QueryRun
-from frontend.sql.ddl.sequences import SequenceAllocator
+from frontend.sql.ddl.sequence_allocator import SequenceAllocator
 from frontend.sql.executor.state import ExecutionState
+from frontend.sql.functions import load
 from frontend.sql.parser import syntax
 from frontend.sql.parser.statements import parse
-from frontend.sql.planner.choices import plan as plan_statement
+from frontend.sql.planner.optimizer import plan as plan_statement
 from frontend.sql.planner.statistics import Statistics
-from frontend.system import registry as system_registry
+from frontend.sql.system_catalog import registry as system_registry
+from frontend.transaction.commit_errors import refusal
+from frontend.transaction.transaction import Transaction
 from frontend.types.registry import text_encoder
 from journal.adjudication.adjudicator import Adjudicator
 from journal.event import NO_PROVENANCE, Event, Outcome, Proposal, Verdict

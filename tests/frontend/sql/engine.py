@@ -11,21 +11,21 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
-from frontend import functions
 from frontend.gateway import plan_variants
-from frontend.gateway.plans import LiftedPlan
-from frontend.isolation.transaction import Transaction
+from frontend.gateway.plan_cache import LiftedPlan
+from frontend.sql import functions
 from frontend.sql.binder import bind
 from frontend.sql.compiler.foreign_keys import check_deferred
 from frontend.sql.compiler.plan import CompiledPlan, compile_plan
 from frontend.sql.executor.state import WORK_BYTES_MAX, ExecutionState
 from frontend.sql.parser.fingerprint import fingerprint
 from frontend.sql.parser.statements import parse
-from frontend.sql.planner.choices import plan as plan_statement
+from frontend.sql.planner.optimizer import plan as plan_statement
 from frontend.sql.planner.statistics import Statistics
-from frontend.system import registry
+from frontend.sql.system_catalog import registry
+from frontend.transaction.transaction import Transaction
 from frontend.types import oids
-from frontend.types.facts import type_facts
+from frontend.types.pg_type import type_facts
 from frontend.types.registry import type_by_oid
 from journal.event import NO_PROVENANCE, Event
 from storage.catalog.objects import Catalog

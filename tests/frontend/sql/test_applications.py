@@ -16,10 +16,10 @@ from typing import Any
 import psycopg
 import pytest
 
-from frontend.gateway.analyzing import Analyst
-from frontend.isolation.transaction import Transaction
+from frontend.gateway.auto_analyze import Analyst
 from frontend.sql.executor import operators
 from frontend.sql.planner.statistics import ANALYZED_ROWS_MIN
+from frontend.transaction.transaction import Transaction
 from loadtest.application_queries import QUERIES, Query, Value
 from loadtest.shop import INDEXES, SCHEMA, TABLES, Shop, load
 from storage.catalog.objects import Table

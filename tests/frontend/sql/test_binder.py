@@ -18,8 +18,8 @@ from frontend.errors import SqlError
 from frontend.sql.binder import bind
 from frontend.sql.parser.statements import parse
 from frontend.sql.plan.logical import BoundStatement
-from frontend.system import registry
-from frontend.types.identifiers import name_resolver, set_name_resolver
+from frontend.sql.system_catalog import registry
+from frontend.types.reg_types import name_resolver, set_name_resolver
 from storage.catalog.objects import Catalog
 from tests.frontend.fake_context import Superuser
 from tests.frontend.sql import binder_statements

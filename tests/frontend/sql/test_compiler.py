@@ -15,7 +15,10 @@ from typing import Any
 import pytest
 
 from frontend.errors import SqlError
-from frontend.isolation.transaction import (
+from frontend.sql.compiler.foreign_keys import CHUNK, check_deferred
+from frontend.sql.compiler.row_writer import row_writer
+from frontend.sql.executor.state import ExecutionState, Sleep
+from frontend.transaction.transaction import (
     DELETE,
     ENTRY_DELETE,
     ENTRY_PUT,
@@ -25,9 +28,6 @@ from frontend.isolation.transaction import (
     UNIQUE_PUT,
     UPDATE,
 )
-from frontend.sql.compiler.foreign_keys import CHUNK, check_deferred
-from frontend.sql.compiler.writers import row_writer
-from frontend.sql.executor.state import ExecutionState, Sleep
 from journal.event import LockStrength
 from storage.catalog.bootstrap import bootstrap_catalog
 from storage.catalog.objects import PUBLIC_OID, Catalog, Column, Constraint, Index, KeyPart, Table

@@ -8,7 +8,7 @@ import pytest
 
 from frontend.errors import SqlError
 from frontend.sql.ddl.draft import IdentifierAllocator
-from frontend.sql.ddl.sequences import BLOCK_MIN, SequenceAllocator
+from frontend.sql.ddl.sequence_allocator import BLOCK_MIN, SequenceAllocator
 from tests.frontend.sql.ddl_node import Node, TestSession
 
 

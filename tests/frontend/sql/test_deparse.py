@@ -11,8 +11,8 @@ import random
 import psycopg
 import pytest
 
+from frontend.builtin.keywords import quote_identifier, quote_literal
 from frontend.errors import SqlError
-from frontend.keywords import quote_identifier, quote_literal
 from frontend.sql.deparse.statements import (
     deparse_expression,
     deparse_index_element,

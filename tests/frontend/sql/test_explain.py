@@ -12,8 +12,8 @@ from typing import Any
 import psycopg
 import pytest
 
-from frontend.session.explain_formats import Options, as_xml, as_yaml, render_node
-from frontend.session.explain_plans import PlanDescriber
+from frontend.sql.explain.formats import Options, as_xml, as_yaml, render_node
+from frontend.sql.explain.plans import PlanDescriber
 from frontend.sql.parser.statements import parse
 from frontend.sql.parser.syntax_commands import Explain
 from storage.catalog.objects import Table

@@ -17,10 +17,10 @@ from hypothesis import strategies as st
 
 from frontend.errors import SqlError
 from frontend.sql.parser import syntax
-from frontend.sql.parser.dialect import tokenize
 from frontend.sql.parser.fingerprint import fingerprint, literals_of
+from frontend.sql.parser.lexer import tokenize
 from frontend.sql.parser.statements import Parsed, parse
-from frontend.types.decimals import parse_numeric
+from frontend.types.numeric import parse_numeric
 from tests.frontend.sql.corpus import mutated, statements
 
 MARKS = {"\0i": "INTEGER", "\0l": "INTEGER", "\0n": "number", "\0s": "STRING"}

@@ -13,15 +13,15 @@ from collections.abc import Callable
 
 import pytest
 
-from frontend import functions
+from frontend.sql import functions
 from frontend.sql.binder import bind
 from frontend.sql.compiler.plan import compile_plan
-from frontend.sql.parser import dialect
-from frontend.sql.parser.dialect import tokenize
+from frontend.sql.parser import lexer
 from frontend.sql.parser.fingerprint import LIFTED_CHARACTERS_MAX, fingerprint
+from frontend.sql.parser.lexer import tokenize
 from frontend.sql.parser.statements import parse
-from frontend.sql.planner.choices import plan as plan_statement
-from frontend.system import registry
+from frontend.sql.planner.optimizer import plan as plan_statement
+from frontend.sql.system_catalog import registry
 from tests.frontend.fake_context import FakeContext
 from tests.frontend.sql.corpus import statements
 
@@ -94,6 +94,6 @@ def test_texts_are_cut_in_portions_as_they_are_at_once(monkeypatch: pytest.Monke
         text = chance.choice(["", " ", "\n"]).join(chance.choices(pieces, k=chance.randint(1, 6)))
         whole = _tokens(text)
         for size in (16, 23, 64):
-            monkeypatch.setattr(dialect, "CUT_AT_ONCE", size)
+            monkeypatch.setattr(lexer, "CUT_AT_ONCE", size)
             assert _tokens(text) == whole, (size, text)
         monkeypatch.undo()

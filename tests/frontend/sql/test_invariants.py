@@ -14,7 +14,7 @@ import pytest
 from frontend.sql.plan import logical, physical, walk
 from frontend.sql.plan.dataclass import NODE_CLASSES
 from frontend.sql.planner import invariants
-from frontend.sql.planner.choices import plan
+from frontend.sql.planner.optimizer import plan
 from tests.frontend.sql.test_binder_plans import CATALOG
 from tests.frontend.sql.test_binder_plans import bound as bind_text
 

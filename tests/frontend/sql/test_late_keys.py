@@ -10,8 +10,8 @@ from collections.abc import Iterable
 
 import pytest
 
-from frontend.isolation.transaction import Transaction
 from frontend.sql.executor import row_hints
+from frontend.transaction.transaction import Transaction
 from storage.catalog.objects import FIRST_USER_STORAGE_ID
 from storage.encoding import keys
 from tests.frontend.sql.ddl_node import Node, TestSession

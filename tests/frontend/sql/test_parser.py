@@ -12,7 +12,7 @@ import pytest
 from frontend.errors import SqlError
 from frontend.sql.parser import syntax
 from frontend.sql.parser import syntax_commands as commands
-from frontend.sql.parser.dialect import tokenize
+from frontend.sql.parser.lexer import tokenize
 from frontend.sql.parser.statements import parse, parse_expression, parse_type
 from frontend.sql.parser.syntax import Cast, ColumnReference, Constant, FunctionCall, Operator, TypeName, same
 

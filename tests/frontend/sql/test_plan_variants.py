@@ -16,11 +16,11 @@ import psycopg
 import pytest
 
 from frontend.gateway import plan_variants
-from frontend.gateway.analyzing import Analyst
+from frontend.gateway.auto_analyze import Analyst
 from frontend.sql.binder import bind
 from frontend.sql.parser.statements import parse
-from frontend.sql.planner.choices import plan
-from frontend.system import registry
+from frontend.sql.planner.optimizer import plan
+from frontend.sql.system_catalog import registry
 from storage.catalog.objects import Table
 from tests.frontend.sql.engine import Engine
 from tests.frontend.sql.oracle_catalog import read_catalog

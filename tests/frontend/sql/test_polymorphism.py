@@ -16,7 +16,7 @@ from frontend.errors import SqlError
 from frontend.sql.binder.coercion import can_coerce
 from frontend.sql.binder.polymorphism import unify
 from frontend.sql.binder.statement import StatementBinding
-from frontend.system import registry
+from frontend.sql.system_catalog import registry
 from frontend.types import oids
 from frontend.types.registry import format_type, type_by_name
 from storage.catalog.objects import Catalog

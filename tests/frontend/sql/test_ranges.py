@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from itertools import product
 
-from frontend.sql.executor.ranges import INTEGER_RANGES, key_maker
+from frontend.sql.executor.key_ranges import INTEGER_RANGES, key_maker
 from storage.encoding.keys import KeyColumn, key_encoder, prefix
 
 

@@ -13,7 +13,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from frontend.gateway.analyzing import Analyst
+from frontend.gateway.auto_analyze import Analyst
 from frontend.sql.executor.state import ExecutionState
 from frontend.types.registry import type_by_oid
 from loadtest import tpch

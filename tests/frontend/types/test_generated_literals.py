@@ -15,7 +15,7 @@ import pytest
 from frontend.errors import SqlError
 from frontend.types.registry import type_by_name
 from tests.frontend.fake_context import FakeContext
-from tests.frontend.functions.tables import attempt
+from tests.frontend.sql.functions.tables import attempt
 from tests.oracle import Oracle
 
 LITERALS_MAX = 800

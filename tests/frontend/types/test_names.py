@@ -8,7 +8,7 @@ import psycopg
 import pytest
 
 from frontend.errors import SqlError
-from frontend.types.facts import type_facts
+from frontend.types.pg_type import type_facts
 from frontend.types.registry import format_type, type_by_name
 from tests.oracle import Oracle
 

@@ -29,9 +29,9 @@ from frontend.types.datetime import (
     timestamp_text_encoder,
     timestamptz_text_encoder,
 )
-from frontend.types.decimals import normalize
 from frontend.types.floats import round_to_float4
-from frontend.types.jsondata import canonical_jsonb, dump_json
+from frontend.types.json_types import canonical_jsonb, dump_json
+from frontend.types.numeric import normalize
 from frontend.types.registry import (
     binary_decoder,
     binary_encoder,

@@ -17,14 +17,14 @@ from concurrent.futures import ProcessPoolExecutor
 
 import uvloop
 
-from frontend.wire import copy_in, copy_out, messages, rowencoder
 from frontend.wire.cancellation import CancelRegistry
+from frontend.wire.codec import copy_in, copy_out, messages, row_encoder
+from frontend.wire.codec.copy_options import CopyOptions
+from frontend.wire.codec.limits import WireLimits
 from frontend.wire.connection import PostgresConnection
-from frontend.wire.copy import CopyOptions
-from frontend.wire.limits import WireLimits
 from frontend.wire.listener import Listener
 from frontend.wire.session_contract import Startup
-from frontend.wire.turn import LoopTurn
+from frontend.wire.write_batching import LoopTurn
 from tests.frontend.wire.trivial_session import TrivialSession
 
 QUERY = messages.message(b"Q", b"select 1\0")
@@ -125,9 +125,9 @@ async def over_loopback() -> None:
 
 
 def row_encoding() -> None:
-    one = rowencoder.compile_row_encoder([(23, 0, None)])
+    one = row_encoder.compile_row_encoder([(23, 0, None)])
     print(f"one row of one int: {best(lambda: one([(42,)]), 50_000) * 1e6:.2f} µs")
-    account = rowencoder.compile_row_encoder([(23, 0, None)] * 3 + [(1042, 0, None)])
+    account = row_encoder.compile_row_encoder([(23, 0, None)] * 3 + [(1042, 0, None)])
     rows = [(number, 1, 0, " " * 84) for number in range(1000)]
     print(f"account rows: {best(lambda: account(rows), 50) * 1e3:.2f} µs per row")
 

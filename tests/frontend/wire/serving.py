@@ -20,8 +20,8 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from frontend.wire import messages
-from frontend.wire.admission import LOOPBACK_TRUST, Access, Admission, NoRoles
+from frontend.wire.auth.admission import LOOPBACK_TRUST, Access, Admission, NoRoles
+from frontend.wire.codec import messages
 from frontend.wire.listener import Listener
 from tests.frontend.wire.trivial_session import TrivialSession
 

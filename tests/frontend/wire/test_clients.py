@@ -15,7 +15,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from frontend.wire.authentication import make_verifier, parse_verifier
+from frontend.wire.auth.scram import make_verifier, parse_verifier
 from frontend.wire.tls import load_server_tls
 from tests.frontend.wire.serving import Served, admission, make_certificate
 from tests.oracle import client

@@ -14,8 +14,8 @@ import time
 
 import pytest
 
-from frontend.wire.authentication import make_verifier
-from frontend.wire.messages import message
+from frontend.wire.auth.scram import make_verifier
+from frontend.wire.codec.messages import message
 from tests.frontend.wire.serving import RawClient, Served, admission, kinds, startup_packet
 from tests.frontend.wire.trivial_session import live_sessions
 

@@ -16,9 +16,9 @@ from contextlib import suppress
 
 import pytest
 
-from frontend.wire import messages
-from frontend.wire.limits import WireLimits
-from frontend.wire.messages import message
+from frontend.wire.codec import messages
+from frontend.wire.codec.limits import WireLimits
+from frontend.wire.codec.messages import message
 from tests.frontend.wire.serving import (
     RawClient,
     Served,

@@ -13,13 +13,13 @@ from typing import Any
 import pytest
 
 from frontend.errors import SqlError
-from frontend.reads import BarrierDone
+from frontend.evaluation.strong_reads import BarrierDone
 from frontend.wire.cancellation import CancelRegistry
+from frontend.wire.codec.limits import WireLimits
+from frontend.wire.codec.messages import message
 from frontend.wire.connection import PostgresConnection
-from frontend.wire.limits import WireLimits
-from frontend.wire.messages import message
 from frontend.wire.session_contract import Startup
-from frontend.wire.turn import LoopTurn
+from frontend.wire.write_batching import LoopTurn
 from tests.frontend.wire.trivial_session import TrivialSession
 
 QUERY = message(b"Q", b"select 1\0")

@@ -13,8 +13,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from frontend.errors import SqlError
-from frontend.reads import LocalReads, StrongReads
-from frontend.wire import messages
+from frontend.evaluation.strong_reads import LocalReads, StrongReads
+from frontend.wire.codec import messages
 from frontend.wire.session_contract import Connection, TransactionStatus
 
 ONE_ROW = messages.row_description([messages.Column("?column?", 0, 0, 23, 4, -1)]) + messages.data_row([b"1"])

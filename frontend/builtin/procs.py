@@ -1,0 +1,361 @@
+"""PostgreSQL's own facts about functions, operators, aggregates and casts, read once and indexed by name and OID.
+
+The facts are the rows of pg_proc, pg_operator, pg_aggregate and pg_cast in `frontend/builtin/*.json`. Each table is decoded
+when it is first asked for (msgspec straight into structs, pg_proc with its 3,286 rows takes about 8 ms and 2 MiB), so a
+process that never resolves a function pays nothing.
+
+    pg_proc.json      ─▶ Proc       proc_by_oid, procs_by_name      signature_of(proc) is the key of `registry`'s tables
+    pg_operator.json  ─▶ Operator   operator_by_oid, operators_by_name, operator_named(name, left, right)
+    pg_aggregate.json ─▶ Aggregate  aggregate_by_oid (the key is pg_proc's OID)
+    pg_cast.json      ─▶ Cast       cast_between(source, target)
+    pg_type.json      ─▶ type_name(oid): internal names only; everything else about types is `frontend.types`'s
+    newer_functions.py          ─▶ Proc, too: functions of later releases
+    extensions.py     ─▶ Proc and Operator: what extensions bring, named `extension.function`
+
+Nothing here decides which overload a call means: that is the binder's work.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import cache
+from importlib.resources import files
+from itertools import chain
+from typing import Any, Generic, TypeVar
+
+import msgspec
+
+from frontend.builtin.extensions import EXTENSIONS
+from frontend.builtin.newer_functions import LATER_FUNCTIONS
+
+Row = TypeVar("Row")
+
+
+class Proc(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """One row of pg_proc.
+
+    Attributes:
+        kind: f function, a aggregate, w window function, p procedure.
+        variadic: OID of the variadic array's element type (ANY for VARIADIC "any"), 0 where it is not variadic.
+        volatility: i immutable, s stable, v volatile.
+        argument_types: the input arguments' OIDs, what calls are resolved on.
+        all_argument_types, argument_modes: also the output columns (modes i in, o out, b inout, v variadic, t table), or None.
+        source: the C function's name, e.g. for telling two entries with one implementation.
+        default_expressions: pg_get_expr of the defaults of the last `default_count` arguments, or None.
+    """
+
+    oid: int
+    name: str
+    kind: str
+    variadic: int
+    is_strict: bool
+    returns_set: bool
+    volatility: str
+    argument_count: int
+    default_count: int
+    result_type: int
+    argument_types: tuple[int, ...]
+    all_argument_types: tuple[int, ...] | None
+    argument_modes: tuple[str, ...] | None
+    argument_names: tuple[str, ...] | None
+    source: str
+    default_expressions: str | None
+
+    @property
+    def output_columns(self) -> list[tuple[str, int]]:
+        """(name, type) of the result columns of a function with OUT arguments, in order; empty where it has none."""
+        if self.all_argument_types is None or self.argument_modes is None:
+            return []
+        names = self.argument_names or ("",) * len(self.all_argument_types)
+        outputs = [
+            (name, oid)
+            for name, oid, mode in zip(names, self.all_argument_types, self.argument_modes, strict=True)
+            if mode in "obt"
+        ]
+        return [(name or f"column{place}", oid) for place, (name, oid) in enumerate(outputs, 1)]
+
+
+class Operator(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """One row of pg_operator. `kind` b is infix, l prefix (left is 0); `function` is pg_proc's OID, 0 for a shell."""
+
+    oid: int
+    name: str
+    kind: str
+    can_merge: bool
+    can_hash: bool
+    left: int
+    right: int
+    result: int
+    commutator: int
+    negator: int
+    function: int
+
+    @property
+    def symbol(self) -> str:
+        """As it is written, without the extension that brings it."""
+        return self.name.rpartition(".")[2]
+
+
+class Aggregate(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """One row of pg_aggregate. `kind` n normal, o ordered-set, h hypothetical-set; `sort_operator` tells min and max."""
+
+    oid: int
+    kind: str
+    direct_argument_count: int
+    transition_function: str
+    final_function: str
+    sort_operator: int
+    transition_type: int
+    initial_value: str | None
+
+
+class Cast(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """One row of pg_cast.
+
+    Attributes:
+        function: pg_proc's OID, 0 where the value needs none (method b: same representation; i: through text).
+        context: e only explicit, a also in assignments, i also implicit.
+        method: f function, i input/output, b binary coercible.
+    """
+
+    oid: int
+    source: int
+    target: int
+    function: int
+    context: str
+    method: str
+
+
+class _Table(msgspec.Struct, Generic[Row]):
+    columns: list[str]
+    rows: list[Row]
+
+
+def _rows(file: str, kind: type[Row]) -> list[Row]:
+    data = files("frontend.builtin").joinpath(file).read_bytes()
+    return msgspec.json.decode(data, type=_Table[kind]).rows  # type: ignore[valid-type]
+
+
+SYS_PROCS = (
+    Proc(15500, "sys.transaction_status", "f", 0, True, False, "v", 1, 0, 25, (20,), None, None, ("txid",), "", None),
+    Proc(15501, "sys.oldest_position", "f", 0, True, False, "v", 0, 0, 20, (), None, None, None, "", None),
+    Proc(
+        15502, "sys.create_webhook", "f", 0, True, False, "v", 6, 4, 25, (25, 25, 25, 25, 25, 23), None, None,
+        ("name", "url", "tables", "secret", "format", "attempts"), "", "''::text, ''::text, 'transaction'::text, 15",
+    ),
+    Proc(15503, "sys.drop_webhook", "f", 0, True, False, "v", 1, 0, 2278, (25,), None, None, ("name",), "", None),
+    Proc(15504, "sys.resend_webhook_failures", "f", 0, True, False, "v", 1, 0, 20, (25,), None, None, ("name",), "", None),
+    Proc(15505, "sys.wait_for_job", "f", 0, True, False, "v", 1, 0, 16, (25,), None, None, ("job_id",), "", None),
+    Proc(15508, "sys.resume_webhook", "f", 0, True, False, "v", 1, 0, 2278, (25,), None, None, ("name",), "", None),
+)  # fmt: skip
+"""Functions of Boreal's own."""
+
+QUALIFIED_PROCS = (
+    *SYS_PROCS,
+    Proc(
+        12405, "information_schema._pg_expandarray", "f", 0, True, True, "i", 1, 0, 2249, (2277,), (2277, 2283, 23),
+        ("i", "o", "o"), ("", "x", "n"), "", None,
+    ),
+    *[
+        Proc(
+            oid, f"information_schema._pg_{name}", "f", 0, True, False, "i", 2, 0, result, arguments, None, None, None,
+            "", None,
+        )
+        for oid, name, arguments, result in (
+            (12406, "index_position", (26, 21), 23), (12407, "truetypid", (2249, 2249), 26),
+            (12408, "truetypmod", (2249, 2249), 23), (12409, "char_max_length", (26, 23), 23),
+            (12410, "char_octet_length", (26, 23), 23), (12412, "numeric_precision", (26, 23), 23),
+            (12413, "numeric_precision_radix", (26, 23), 23), (12414, "numeric_scale", (26, 23), 23),
+            (12415, "datetime_precision", (26, 23), 23), (12416, "interval_type", (26, 23), 25),
+        )
+    ],
+)  # fmt: skip
+"""Functions outside of pg_catalog. They are called by their qualified names only, which are their names here."""
+
+
+@cache
+def later_procs() -> tuple[Proc, ...]:
+    """The entries of functions that PostgreSQL 16 does not have."""
+    types = {name: oid for oid, name in _type_names().items()}
+    procs = []
+    for _, oid, signature, result, volatility, names in LATER_FUNCTIONS:
+        name, _, rest = signature.partition("(")
+        arguments = tuple([types[each] for each in rest.rstrip(")").split(",") if each])
+        procs.append(
+            Proc(
+                oid, name, "f", 0, True, False, volatility, len(arguments), 0, types[result], arguments, None, None,
+                names or None, name, None,
+            )
+        )  # fmt: skip
+    return tuple(procs)
+
+
+@cache
+def extension_procs() -> dict[str, tuple[Proc, ...]]:
+    """The functions of each extension that can be installed, named `extension.function`."""
+    types = {name: oid for oid, name in _type_names().items()}
+    found = {}
+    for extension in EXTENSIONS.values():
+        procs = []
+        for oid, signature, result, volatility, names, strict, kind, returns_set, columns in extension.functions:
+            name, _, rest = signature.partition("(")
+            arguments = tuple([types[each] for each in rest.rstrip(")").split(",") if each])
+            outputs = tuple([types[each] for _, each in columns])
+            modes = ("i",) * len(arguments) + ("o",) * len(outputs)
+            names += tuple([each for each, _ in columns])
+            procs.append(
+                Proc(
+                    oid, f"{extension.name}.{name}", kind, 0, strict, returns_set, volatility, len(arguments), 0, types[result], arguments,
+                    arguments + outputs if outputs else None, modes if outputs else None, names or None, name, None,
+                )
+            )  # fmt: skip
+        found[extension.name] = tuple(procs)
+    return found
+
+
+def extension_operators() -> Iterator[Operator]:
+    """The operators of extensions, named `extension.operator`."""
+    types = {name: oid for oid, name in _type_names().items()}
+    for extension in EXTENSIONS.values():
+        functions = {(proc.source, proc.argument_types): proc for proc in extension_procs()[extension.name]}
+        numbers = {operator.name: operator.oid for operator in extension.operators}
+        for oid, name, function, commutator, *operands in extension.operators:
+            left, right = (types[each] if each else 0 for each in operands)
+            proc = functions[function, (left, right) if left else (right,)]
+            yield Operator(
+                oid,
+                f"{extension.name}.{name}",
+                "b" if left else "l",
+                False,
+                False,
+                left,
+                right,
+                proc.result_type,
+                numbers.get(commutator, 0),
+                0,
+                proc.oid,
+            )
+
+
+def _extension_casts() -> Iterator[Cast]:
+    types = {name: oid for oid, name in _type_names().items()}
+    for extension in EXTENSIONS.values():
+        functions = {signature_of(proc).partition(".")[2]: proc.oid for proc in extension_procs()[extension.name]}
+        for oid, source, target, context, function in extension.casts:
+            method = "f" if function else "b"
+            yield Cast(oid, types[source], types[target], functions.get(function, 0), context, method)
+
+
+@cache
+def _procs() -> tuple[dict[int, Proc], dict[str, list[Proc]]]:
+    by_oid: dict[int, Proc] = {}
+    by_name: dict[str, list[Proc]] = {}
+    for proc in (
+        *_rows("pg_proc.json", Proc),
+        *later_procs(),
+        *QUALIFIED_PROCS,
+        *chain.from_iterable(extension_procs().values()),
+    ):
+        by_oid[proc.oid] = proc
+        by_name.setdefault(proc.name, []).append(proc)
+    return by_oid, by_name
+
+
+@cache
+def _operators() -> tuple[dict[int, Operator], dict[str, list[Operator]], dict[tuple[str, int, int], Operator]]:
+    by_oid: dict[int, Operator] = {}
+    by_name: dict[str, list[Operator]] = {}
+    by_types: dict[tuple[str, int, int], Operator] = {}
+    for operator in (*_rows("pg_operator.json", Operator), *extension_operators()):
+        by_oid[operator.oid] = operator
+        by_name.setdefault(operator.name, []).append(operator)
+        by_types[operator.name, operator.left, operator.right] = operator
+    return by_oid, by_name, by_types
+
+
+@cache
+def _aggregates() -> dict[int, Aggregate]:
+    extended = [
+        Aggregate(proc.oid, "n", 0, "-", "-", 0, proc.result_type, None)
+        for proc in chain.from_iterable(extension_procs().values())
+        if proc.kind == "a"
+    ]
+    return {aggregate.oid: aggregate for aggregate in (*_rows("pg_aggregate.json", Aggregate), *extended)}
+
+
+@cache
+def _casts() -> dict[tuple[int, int], Cast]:
+    return {(cast.source, cast.target): cast for cast in (*_rows("pg_cast.json", Cast), *_extension_casts())}
+
+
+@cache
+def _type_names() -> dict[int, str]:
+    names = {row[0]: row[1] for row in _rows("pg_type.json", list[Any])}
+    for extension in EXTENSIONS.values():
+        names.update((oid, name) for name, oid in extension.types)
+    return names
+
+
+def proc_by_oid(oid: int) -> Proc:
+    """The pg_proc entry; KeyError where there is none."""
+    return _procs()[0][oid]
+
+
+def all_procs() -> list[Proc]:
+    """Every entry of pg_catalog, for the catalogue relations."""
+    return [proc for proc in _procs()[0].values() if "." not in proc.name]
+
+
+def procs_by_name(name: str) -> list[Proc]:
+    """All overloads of a function in pg_catalog, or of schema.name elsewhere (extension.name for what extensions bring); an empty list for an
+    unknown name."""
+    return _procs()[1].get(name, [])
+
+
+def signature_of(proc: Proc) -> str:
+    """The key of the registry's tables: `name(type,type)` with pg_type's internal names, e.g. "array_length(anyarray,int4)"."""
+    names = _type_names()
+    return f"{proc.name}({','.join([names[oid] for oid in proc.argument_types])})"
+
+
+def proc_by_signature(signature: str) -> Proc | None:
+    """The entry that `signature_of` writes so, or None."""
+    for proc in procs_by_name(signature[: signature.index("(")]):
+        if signature_of(proc) == signature:
+            return proc
+    return None
+
+
+def operator_by_oid(oid: int) -> Operator:
+    """The pg_operator entry; KeyError where there is none."""
+    return _operators()[0][oid]
+
+
+def all_operators() -> list[Operator]:
+    """Every pg_operator entry of pg_catalog."""
+    return _rows("pg_operator.json", Operator)
+
+
+def operators_by_name(name: str) -> list[Operator]:
+    """All operators spelled so, prefix ones (left = 0) included."""
+    return _operators()[1].get(name, [])
+
+
+def operator_named(name: str, left: int, right: int) -> Operator | None:
+    """The operator on exactly these types (left 0 for a prefix operator), or None."""
+    return _operators()[2].get((name, left, right))
+
+
+def aggregate_by_oid(oid: int) -> Aggregate:
+    """Facts of the aggregate whose pg_proc OID this is; KeyError where it is none."""
+    return _aggregates()[oid]
+
+
+def cast_between(source: int, target: int) -> Cast | None:
+    """The pg_cast entry between exactly these types, or None."""
+    return _casts().get((source, target))
+
+
+def type_name(oid: int) -> str:
+    """pg_type.typname of a built-in type; KeyError where there is none."""
+    return _type_names()[oid]

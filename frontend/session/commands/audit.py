@@ -1,0 +1,49 @@
+"""What the audit log is told of a session: its login, what it changes of definitions and rights, and what it may not do."""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING
+
+from frontend.access.audit import logger, note
+from frontend.session.commands.ddl import DDL_STATEMENTS
+from frontend.sql.parser import syntax_commands
+from frontend.sql.parser.redaction import shown
+
+if TYPE_CHECKING:
+    from frontend.errors import SqlError
+    from frontend.session.state.client import Client
+    from frontend.sql.parser import syntax
+    from frontend.wire.session_contract import Startup
+
+INSUFFICIENT_PRIVILEGE = "42501"
+
+
+def note_login(startup: Startup, refusal: SqlError | None = None) -> None:
+    """Somebody who has proved who he is comes in, or does not."""
+    note(
+        "login" if refusal is None else "login refused",
+        refused=refusal is not None,
+        role=startup.user,
+        database=startup.database,
+        address=startup.client_address or "[local]",
+        process=startup.process_id,
+        method=startup.authentication,
+        reason=refusal.message if refusal is not None else None,
+    )
+
+
+def note_definition(client: Client, node: syntax.Statement, text: str) -> None:
+    """A statement has run that has no plan."""
+    if (
+        logger.isEnabledFor(logging.INFO)
+        and isinstance(node, (*DDL_STATEMENTS, syntax_commands.Do))
+        and not isinstance(node, syntax_commands.Vacuum)
+    ):
+        client.context.audit("definition", statement=shown(text))
+
+
+def note_error(client: Client, error: SqlError) -> None:
+    """A statement has failed."""
+    if error.sqlstate == INSUFFICIENT_PRIVILEGE and logger.isEnabledFor(logging.WARNING):
+        client.context.audit("refused", reason=error.message, statement=shown(client.current_sql))

@@ -1,0 +1,52 @@
+"""An unprepared statement with thousands of rows in VALUES: neither a syntax tree nor a plan for each of them, and no copy of the node."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from functools import partial
+from typing import TYPE_CHECKING
+
+from frontend.gateway.bulk_values import find_values, literal_rows
+from frontend.gateway.node_state import PARSED_TEXT_MAX
+from frontend.offload.offloadable import carried
+from frontend.offload.tasks import Signal
+from frontend.session.commands.results import stream
+
+if TYPE_CHECKING:
+    from frontend.session.state.client import Client
+    from frontend.sql.parser.bulk_values import LongValues
+
+TEXT_HERE_MAX = 16 << 20
+"""Longer texts are read by a copy of the node."""
+
+
+def run(client: Client, sql: str) -> Generator[Signal, None, bool]:
+    """Run a Query message, if it is one statement with a long list of rows; whether it was."""
+    block = client.block
+    if not PARSED_TEXT_MAX < len(sql) <= TEXT_HERE_MAX or block.status == "E":
+        return False
+    values = find_values(sql)
+    if values is None:
+        return False
+    client.context.begin_statement(block.in_block or block.transaction is not None)
+    client.limits.begin_statement()
+    began = block.transaction is None
+    block.current()
+    work = partial(client.turns.settle, lambda: carried(client, _stream_rows(client, values)))
+    reply = yield from work() if block.in_block else client.turns.until_committed(work)
+    if reply is None:
+        if began:
+            block.transaction = None  # nothing was done in it
+        return False
+    client.connection.send(reply)
+    client.limits.idle()
+    return True
+
+
+def _stream_rows(client: Client, values: LongValues) -> Generator[Signal, None, bytes | None]:
+    """Plan and run the statement, as `stream`; None, with nothing done, where it has to be read as any other."""
+    planned = client.gateway.plan_long_values(client.context, values, [column.type_oid for column in values.columns])
+    rows = None if planned is None else literal_rows(client.context, values, planned)
+    if planned is None or rows is None:
+        return None
+    return (yield from stream(client, planned, rows, planned.text_formats, describes=True))

@@ -1,0 +1,182 @@
+"""CREATE INDEX CONCURRENTLY and REINDEX CONCURRENTLY: a session has an index built beside writers, and waits for it.
+
+    definition ──COMMIT──▶ job ──▶ wait until it is over ──▶ CommandComplete, or why it has failed
+                            └ cancel, statement_timeout ──▶ the job ends, too; the index is there, and not valid
+
+The work is the node's (`frontend.gateway.index_builds`): it goes on when the client has gone, and after a crash.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator
+from typing import TYPE_CHECKING
+
+from frontend.errors import SqlError
+from frontend.offload.tasks import Signal
+from frontend.session.commands.ddl import SessionEnvironment, execute_ddl
+from frontend.session.commands.transactions import require_alone
+from frontend.sql.ddl.index_jobs import defer
+from frontend.sql.executor.state import Sleep
+from frontend.sql.executor.values import waiting
+from frontend.sql.parser import syntax_commands, syntax_upkeep
+from frontend.transaction.locks import UPDATE, KeyIsBusy
+from storage.catalog.objects import Index, Table
+
+if TYPE_CHECKING:
+    from frontend.gateway.plan_cache import Arguments
+    from frontend.session.state.client import Client
+    from storage.mvcc.index_jobs import Job
+
+IN_LINE_SECONDS = 0.05
+"""For so long writers stand behind a definition that waits for others."""
+
+PAUSE_SECONDS_MAX = 1.0
+LOOK_SECONDS_MIN = 0.002
+LOOK_SECONDS_MAX = 0.1
+
+Concurrent = syntax_commands.CreateIndex | syntax_upkeep.Reindex
+
+
+def is_concurrent(node: object) -> bool:
+    """Whether the statement is several transactions."""
+    return isinstance(node, Concurrent) and node.concurrently
+
+
+def run(client: Client, node: Concurrent, text: str, arguments: Arguments) -> Generator[Signal, None, str]:
+    """Run the statement; returns its command tag.
+
+    Raises:
+        SqlError: what the definition raises; why the index could not be built; 57014.
+    """
+    block = client.block
+    what = "CREATE INDEX CONCURRENTLY" if isinstance(node, syntax_commands.CreateIndex) else "REINDEX CONCURRENTLY"
+    require_alone(client, what)
+    if block.transaction is not None and block.transaction.must_propose:
+        raise SqlError("25001", f"{what} cannot be executed within a pipeline")
+    # Whatever the session's isolation: the definition waits for others, and fails for nobody.
+    block.serializable, block.movable, block.is_used = False, True, True
+    environment = SessionEnvironment(client, arguments)
+    tag = yield from client.turns.until_committed(lambda: _define(client, node, text, environment))
+    for job in environment.submitted:
+        yield from _until_over(client, job)
+    return str(tag)
+
+
+def must_defer(client: Client, node: syntax_commands.CreateIndex) -> bool:
+    """Check whether a CREATE INDEX ASYNC is a transaction of its own that would have to wait for open writers."""
+    block = client.block
+    if block.has_several or block.read_only or (block.transaction is not None and block.transaction.must_propose):
+        return False
+    table = client.gateway.resolve_relation(client.context, node.relation)
+    return bool(client.gateway.claims.blockers(table.oid, block.current(), UPDATE))
+
+
+def run_deferred(
+    client: Client, node: syntax_commands.CreateIndex, text: str, arguments: Arguments
+) -> Generator[Signal, None, list[Job]]:
+    """Commit a CREATE INDEX ASYNC without waiting for the table's writers. Returns its job; none if it was skipped."""
+    environment = SessionEnvironment(client, arguments)
+
+    def define() -> Generator[Signal, None, None]:
+        environment.submitted.clear()
+        yield from execute_ddl(client, node, text, environment)
+        for job in environment.submitted:
+            defer(environment, job, client.gateway.node_id)
+
+    yield from client.turns.until_committed(lambda: client.turns.settle(define))
+    return environment.submitted
+
+
+def _define(
+    client: Client, node: Concurrent, text: str, environment: SessionEnvironment
+) -> Generator[Signal, None, str]:
+    transaction = client.block.current()
+    if transaction.read_only:
+        kind = "CREATE INDEX" if isinstance(node, syntax_commands.CreateIndex) else "REINDEX"
+        raise SqlError("25006", f"cannot execute {kind} in a read-only transaction")
+    yield from _when_writers_pause(client, node)
+
+    def define() -> Generator[Signal, None, str]:
+        environment.submitted.clear()
+        return (yield from execute_ddl(client, node, text, environment))
+
+    return str((yield from client.turns.settle(define)))
+
+
+def _when_writers_pause(client: Client, node: Concurrent) -> Generator[Signal, None, None]:
+    """Have the table's definition when nobody writes by it. An open transaction may go on for long; others would stand behind this one, so it stands in line for a
+    moment only, again and again."""
+    if node.relation is None:
+        return
+    relation = client.gateway.resolve_relation(client.context, node.relation)
+    if isinstance(node, syntax_upkeep.Reindex) and (not isinstance(relation, Index) or relation.valid):
+        return  # there is nothing to be done
+    oid = relation.table if isinstance(relation, Index) else relation.oid
+    if not isinstance(client.context.catalog.objects.get(oid), Table):
+        return  # which the definition says
+    claims, transaction, lock_wait = client.gateway.claims, client.block.current(), client.lock_wait
+    pause = IN_LINE_SECONDS
+    if not claims.blockers(oid, transaction, UPDATE):
+        return
+    lock_wait.begin("relation")
+    is_granted = False
+    try:
+        while not is_granted:
+            waiter = claims.wait(KeyIsBusy(oid, UPDATE), transaction, _nothing)
+            try:
+                yield Sleep(min(lock_wait.pause(), IN_LINE_SECONDS))
+            finally:
+                is_granted = waiter.is_granted
+                if not is_granted:
+                    claims.leave(waiter)
+            if not is_granted:
+                yield Sleep(min(lock_wait.pause(), pause))
+                pause = min(2 * pause, PAUSE_SECONDS_MAX)
+    finally:
+        lock_wait.end(is_granted=is_granted)
+
+
+def _nothing() -> None:
+    """Whoever has the table has ended; the session looks for itself in a moment."""
+
+
+def _until_over(client: Client, job: Job) -> Generator[Signal, None, None]:
+    try:
+        yield from waiting(wait_for(client, lambda: job))
+    except SqlError as error:
+        if error.sqlstate == "57014":
+            client.gateway.index_builds.cancel(job.index)
+        raise
+
+
+def wait_for(client: Client, find: Callable[[], Job | None]) -> Generator[float, None, None]:
+    """Yields how many seconds to wait before it looks again, until a job is over.
+
+    Raises:
+        SqlError: why the job has failed; 57014, somebody has cancelled it; 42704, there is no such job.
+    """
+    builds, pause = client.gateway.index_builds, LOOK_SECONDS_MIN
+    job = find()
+    while job is not None:
+        builds.look()
+        found = builds.find(job.index)
+        if found is None or found.job.job_id != job.job_id:
+            break
+        if found.job.is_over:
+            _raise_failure(client, found.job)
+            return
+        yield pause
+        pause = min(1.5 * pause, LOOK_SECONDS_MAX)
+    raise SqlError("42704", "there is no such job, or it ended a while ago")
+
+
+def _raise_failure(client: Client, job: Job) -> None:
+    if job.status == "cancelled":
+        raise SqlError("57014", f"the job for the index {job.name} was cancelled")
+    if job.status == "failed":
+        objects = client.block.newest.catalog.objects
+        table, index = objects.get(job.table), objects.get(job.index)
+        error = SqlError(job.sqlstate, job.message, detail=job.detail)
+        if error.sqlstate == "23505" and isinstance(table, Table) and isinstance(index, Index):
+            error.schema, error.table, error.constraint = objects[table.schema].name, table.name, index.name
+        raise error

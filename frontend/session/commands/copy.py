@@ -1,0 +1,699 @@
+"""COPY in and out, between the wire's codecs and the engine.
+
+    FROM STDIN   CopyData ──decoder──▶ fields ──type input──▶ values ──INSERT plan──▶ write buffer
+    TO STDOUT    plan ──▶ rows ──type output──▶ fields ──encoder──▶ CopyData
+
+COPY FROM binds `INSERT INTO table (columns) VALUES ($1, …)`. Where every column is a field or a constant and there are no
+foreign keys, rows go to the table's RowWriter in batches, which knows when duplicate reads can be left out; otherwise the
+INSERT's compiled plan runs for every row. Constraints, indexes and defaults are the same code as for INSERT either way. Work is
+bounded a batch, and the task gives way between slices. An error says where: `COPY t, line 3, column a: "x"`. Server-side files
+and programs are refused: a node's files are not the clients'.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from functools import partial
+from itertools import islice
+from typing import TYPE_CHECKING, Any
+
+from frontend.access.privileges import object_kind
+from frontend.errors import SqlError, unsupported
+from frontend.evaluation.large_values import VALUE_BYTES_MAX
+from frontend.evaluation.safepoints import FOR_LATER
+from frontend.gateway.plan_cache import NO_ARGUMENTS
+from frontend.offload.offloadable import carried
+from frontend.offload.tasks import COPY_WAIT, TICK, Signal
+from frontend.session.state import as_of
+from frontend.session.state.copy_input import CopyInput
+from frontend.sql.compiler import bulk_foreign_keys
+from frontend.sql.compiler.bulk_foreign_keys import Gathered
+from frontend.sql.compiler.row_writer import row_writer
+from frontend.sql.ddl.utility_options import boolean_option
+from frontend.sql.parser import syntax, syntax_commands
+from frontend.sql.plan.logical import (
+    ApplyTypmod,
+    Column,
+    ColumnRef,
+    Constant,
+    Delete,
+    Insert,
+    Merge,
+    ParameterRef,
+    Plan,
+    Project,
+    Scan,
+    Update,
+    Values,
+)
+from frontend.transaction.locks import KeyIsBusy
+from frontend.transaction.write_only_buffer import UnreadWrites
+from frontend.types import oids
+from frontend.types.casts import typmod_cast
+from frontend.types.column_codecs import ALWAYS_PLAIN, AS_THEY_ARE, ColumnReader, column_reader, column_writer, each
+from frontend.types.encodings import Recoder, TextInPieces, binary_recoder, find_encoding, recoder_for
+from frontend.types.registry import binary_decoder, binary_encoder, type_by_oid
+from frontend.wire.client_encoding import copy_data_to_client
+from frontend.wire.codec import messages
+from frontend.wire.codec.copy_in import COPY_DEFAULT, ColumnRows, Decoder, Row, make_decoder
+from frontend.wire.codec.copy_options import CopyOptions
+from frontend.wire.codec.copy_out import BinaryEncoder, make_text_encoder
+from storage.catalog.objects import AnyView, MaterializedView, Table, View, is_temporary
+from storage.catalog.objects import Column as TableColumn
+from storage.catalog.objects import Sequence as CatalogSequence
+from storage.encoding.keys import prefix, successor
+from storage.encoding.rows import columns_decoder
+from storage.optimizations import ENABLED
+
+if TYPE_CHECKING:
+    from frontend.evaluation.context import Context
+    from frontend.gateway.plan_cache import PlannedStatement
+    from frontend.session.state.client import Client
+    from frontend.sql.executor.state import ExecutionState
+
+ROWS_PER_YIELD = 500
+ROWS_AT_ONCE = 256  # of COPY TO
+
+
+def run(client: Client, node: syntax_commands.Copy) -> Generator[Signal, None, bytes]:
+    """COPY; returns the CommandComplete message."""
+    if node.filename is not None:
+        what = "a program" if node.program else "a file"
+        raise unsupported(
+            f"COPY to or from {what} on the server", hint="Use COPY … FROM STDIN or TO STDOUT, or psql's \\copy."
+        )
+    if node.from_:
+        count = yield from _copy_in(client, node)
+    else:
+        count = yield from _copy_out(client, node)
+    return messages.command_complete(f"COPY {count}")
+
+
+# ── options ────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def _options(
+    node: syntax_commands.Copy, columns: Sequence[str], target: Table | None, client_encoding: str | None
+) -> tuple[CopyOptions, Recoder | None]:
+    """The WITH list as the codecs want it, and what changes the data's character set; 42601 for unknown or repeated options.
+
+    `target`: None copies a query.
+    """
+    values: dict[str, Any] = {}
+    for option in node.options:
+        name, value = option.name.lower(), option.value
+        if name in values:
+            raise SqlError("42601", "conflicting or redundant options", position=option.position or None)
+        if name == "format":
+            if value not in ("text", "csv", "binary"):
+                raise SqlError("22023", f'COPY format "{value}" not recognized', position=option.position or None)
+            values[name] = value
+        elif name in ("delimiter", "null", "quote", "escape", "default"):
+            values[name] = str(value)
+        elif name == "header":
+            values[name] = _header(value, node.from_)
+        elif name in ("force_quote", "force_not_null", "force_null"):
+            values[name] = _column_places(value, columns, name, target)
+        elif name == "freeze":
+            values[name] = boolean_option(name, value)
+        elif name == "encoding":
+            values[name] = _encoding(str(value), option.position)
+        else:
+            raise SqlError("42601", f'option "{option.name}" not recognized', position=option.position or None)
+    values.pop("freeze", None)
+    encoding = values.pop("encoding", None) or client_encoding
+    return CopyOptions(**values).resolved(copy_from=node.from_), recoder_for(encoding)
+
+
+def _encoding(name: str, position: int) -> str:
+    encoding = find_encoding(name)
+    if encoding is None:
+        raise SqlError(
+            "22023", 'argument to option "encoding" must be a valid encoding name', position=position or None
+        )
+    return encoding.name
+
+
+def _header(value: object, copy_from: bool) -> str:
+    if isinstance(value, str) and value.lower() == "match":
+        if not copy_from:
+            raise SqlError("0A000", 'cannot use "match" with HEADER in COPY TO')
+        return "match"
+    try:
+        return "names" if boolean_option("header", value) else "none"
+    except SqlError as error:
+        raise SqlError(error.sqlstate, f'{error.message} or "match"') from None
+
+
+def _column_places(value: object, columns: Sequence[str], option: str, target: Table | None) -> frozenset[int]:
+    if value == "*":
+        return frozenset(range(len(columns)))
+    names = value if isinstance(value, list) else [str(value)]
+    for name in names:
+        if name not in columns:
+            if target is None:
+                raise SqlError("42703", f'column "{name}" does not exist')
+            if not any(column.name == name and not column.dropped for column in target.columns):
+                raise SqlError("42703", f'column "{name}" of relation "{target.name}" does not exist')
+            raise SqlError("42P10", f'{option.upper()} column "{name}" not referenced by COPY')
+    return frozenset(columns.index(name) for name in names)
+
+
+# ── FROM ───────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def _target(client: Client, node: syntax_commands.Copy) -> tuple[Table, list[TableColumn]]:
+    assert node.relation is not None
+    relation = client.gateway.resolve_relation(client.context, node.relation)
+    if isinstance(relation, MaterializedView):
+        raise SqlError("42809", f'cannot copy to materialized view "{node.relation.name}"')
+    if not isinstance(relation, Table):
+        if isinstance(relation, View):
+            raise SqlError(
+                "42809",
+                f'cannot copy to view "{node.relation.name}"',
+                hint="To enable copying to a view, provide an INSTEAD OF INSERT trigger.",
+            )
+        kind = "sequence" if isinstance(relation, CatalogSequence) else "index"
+        raise SqlError("42809", f'cannot copy to {kind} "{node.relation.name}"')
+    return relation, _chosen_columns(relation, node.columns)
+
+
+def _chosen_columns(relation: Table, names: Sequence[str]) -> list[TableColumn]:
+    """The columns of these names, all without names. Generated ones cannot be copied."""
+    live = {column.name: column for column in relation.columns if not column.dropped}
+    if not names:
+        return [column for column in live.values() if not column.generated]
+    chosen: list[TableColumn] = []
+    for name in names:
+        column = live.get(name)
+        if column is None:
+            raise SqlError("42703", f'column "{name}" of relation "{relation.name}" does not exist')
+        if column.generated:
+            raise SqlError(
+                "42P10", f'column "{name}" is a generated column', detail="Generated columns cannot be used in COPY."
+            )
+        if column in chosen:
+            raise SqlError("42701", f'column "{name}" specified more than once')
+        chosen.append(column)
+    return chosen
+
+
+def _prepared(
+    client: Client, node: syntax_commands.Copy
+) -> Generator[Signal, None, tuple[CopyOptions, Recoder | None, Decoder[Row], _Inserter]]:
+    """All that COPY FROM needs of the table's definition, which nobody changes from now on."""
+    table, columns = _target(client, node)
+    if client.block.current().read_only and not is_temporary(table.oid):
+        raise SqlError("25006", "cannot execute COPY FROM in a read-only transaction")
+    names = [column.name for column in columns]
+    options, recoder = _options(node, names, table, client.context.get_setting("client_encoding"))
+    without_default = [column.name for column in columns if column.default is None and not column.identity]
+    decoder = make_decoder(options, names, without_default)
+    yield TICK
+    return options, recoder, decoder, _Inserter(client, node.relation, table, columns, options, recoder)
+
+
+def _copy_in(client: Client, node: syntax_commands.Copy) -> Generator[Signal, None, int]:
+    if node.where is not None:
+        raise unsupported("COPY FROM … WHERE")
+    transaction = client.block.current()
+    options, recoder, decoder, inserter = yield from client.turns.settle(lambda: _prepared(client, node))
+    if client.block.is_alone and inserter.writes_columns and not is_temporary(inserter.table.oid):
+        transaction.unread = UnreadWrites() if ENABLED.write_only_buffers else None
+    code = 1 if options.format == "binary" else 0
+    recoded = None if recoder is None or code else TextInPieces(recoder.encoding)
+    copy_input = client.copy_input = CopyInput()
+    client.connection.send(messages.copy_in_response(code, [code] * len(inserter.columns)))
+    client.connection.begin_copy_in()
+    count = fed_bytes = 0
+    finished = False
+    while not finished:
+        if not copy_input.chunks and not copy_input.ended:
+            yield COPY_WAIT
+            continue
+        rows: Sequence[Row] = ()
+        try:
+            if copy_input.chunks:
+                data = copy_input.take()
+                fed_bytes += len(data)
+                if recoded is not None:
+                    data = recoded.to_server(data)
+                rows = decoder.feed(data)
+            else:
+                rows = decoder.finish()
+                finished = True
+        except SqlError as error:
+            error.context = decoder.error_context(inserter.table.name)
+            raise
+        has_large = fed_bytes > VALUE_BYTES_MAX and any(map(inserter.is_large, rows))
+        for start in range(0, len(rows), 1 if has_large else ROWS_PER_YIELD):
+            if has_large and inserter.is_large(rows[start]):
+                yield from inserter.insert_large(rows[start], decoder, start)
+            else:
+                yield from inserter.insert(rows[start : start + (1 if has_large else ROWS_PER_YIELD)], decoder, start)
+            yield TICK
+        if rows:
+            fed_bytes = 0
+        count += len(rows)
+        if recoded is not None and recoded.failure is not None:
+            recoded.failure.context = decoder.error_context(inserter.table.name)
+            raise recoded.failure
+    client.copy_input = None
+    yield from inserter.finish()
+    transaction.told = True  # the data is gone: it cannot run again
+    return count
+
+
+class _Inserter:
+    """Fields to rows to the table, through INSERT's plan.
+
+    Attributes:
+        writes_columns: whole batches are stored without the plan, which might read what it has written.
+    """
+
+    def __init__(
+        self,
+        client: Client,
+        name: syntax.RelationName | None,
+        table: Table,
+        columns: list[TableColumn],
+        options: CopyOptions,
+        recoder: Recoder | None,
+    ) -> None:
+        binary = options.format == "binary"
+        self._client = client
+        self._name = name or syntax.RelationName(name=table.name)
+        self.table = table
+        self.columns = columns
+        self._convert = [_field_input(client, column, binary, recoder) for column in columns]
+        # One by one, a value that does not fit its column is the field's fault, and not the row's.
+        self._fit = [typmod_cast(column.type, column.typmod, explicit=False) for column in columns]
+        planned = self._planned(columns)
+        self._plain = self._row_inserter(planned)
+        has_units = any(column.type == oids.INTERVAL and column.typmod >= 0 for column in columns)
+        convert = self._convert if binary or has_units else None
+        self._assemble = (
+            assembler(planned.bound.plan, self.columns, convert, client.context) if ENABLED.bulk_inserts else None
+        )
+        insert = planned.bound.plan
+        self._writer = row_writer(insert.target) if self._assemble is not None and isinstance(insert, Insert) else None
+        self._references: Gathered | None = None
+        if self._writer is not None and self._writer.target.checked_later:
+            gatherer = bulk_foreign_keys.gatherer(self._writer.target)
+            if gatherer is None:
+                self._writer = None
+            else:
+                self._references = gatherer()
+        self.writes_columns = self._writer is not None
+        self._partial: dict[tuple[int, ...], Callable[[Sequence[Any]], None]] = {}  # by the fields given
+        self._may_have_markers = options.default is not None
+
+    def _planned(self, columns: Sequence[TableColumn]) -> PlannedStatement:
+        """The INSERT of one row of values for these columns."""
+        client = self._client
+        values: list[syntax.Expression] = [syntax.Parameter(number=number) for number in range(1, len(columns) + 1)]
+        insert = syntax.Insert(
+            relation=self._name,
+            columns=[syntax.InsertColumn(name=column.name) for column in columns],
+            query=syntax.Select(values=[values]) if columns else None,
+            overriding="system" if any(column.identity for column in columns) else None,
+        )
+        planned = client.gateway.plan_node(client.context, insert, [column.type for column in columns])
+        planned.check_rights()
+        if isinstance(planned.bound.plan, Insert) and planned.bound.plan.target.policies:
+            raise SqlError(
+                "0A000", "COPY FROM not supported with row-level security", hint="Use INSERT statements instead."
+            )
+        client.block.current().depend(planned.relations)
+        return planned
+
+    def _row_inserter(self, planned: PlannedStatement) -> Callable[[Sequence[Any]], None]:
+        """A function that inserts one row of values through the plan."""
+        state = self._client.runner.execution(())
+        run_inline = planned.compiled.run_inline
+
+        def insert_row(row: Sequence[Any]) -> None:
+            state.parameters = row
+            run_inline(state)
+
+        return insert_row
+
+    def insert(self, rows: Sequence[Row], decoder: Decoder[Row], start: int) -> Generator[Signal, None, None]:
+        """Insert decoded rows; an error names line and column."""
+        if self._writer is not None and (yield from self._patiently(partial(self._insert_batch, rows))):
+            return
+        for number, fields in enumerate(rows, start):
+            row = self._read(fields, decoder, number)
+            yield from self._patiently(partial(self._store, fields, row, decoder, number))
+
+    def _patiently(self, insert: Callable[[], Any]) -> Generator[Signal, None, Any]:
+        """Insert a part of the data; where another transaction has one of the keys, as soon as that one has decided."""
+        client = self._client
+        while True:
+            client.block.begin_statement()
+            try:
+                return insert()
+            except (KeyIsBusy, SqlError) as end:
+                busy = client.turns.in_the_way(end)
+                if busy is None:
+                    raise
+                yield from client.turns.after(busy)
+
+    def _read(self, fields: Row, decoder: Decoder[Row], number: int) -> Row:
+        """The values of the fields that are given."""
+        row: list[Any] = []
+        place = 0
+        try:
+            for place, field in enumerate(fields):
+                if field is not COPY_DEFAULT:
+                    fit = self._fit[place]
+                    value = None if field is None else self._convert[place](field)
+                    row.append(value if value is None or fit is None else fit(value))
+            return row
+        except SqlError as error:
+            error.context = decoder.error_context(self.table.name, number, self.columns[place].name, fields[place])
+            raise
+
+    def _store(self, fields: Row, row: Row, decoder: Decoder[Row], number: int) -> None:
+        """Insert the row that was read from these fields."""
+        insert_row = self._plain if COPY_DEFAULT not in fields else self._with_defaults(fields)
+        try:
+            insert_row(row)
+        except SqlError as error:
+            # PostgreSQL fills indexes later, when it no longer has the row's text.
+            error.context = decoder.error_context(self.table.name, number, quoted=error.sqlstate != "23505")
+            raise
+
+    def _with_defaults(self, fields: Row) -> Callable[[Sequence[Any]], None]:
+        """A plan for a row in which DEFAULT markers stand for some columns."""
+        given = tuple(place for place, field in enumerate(fields) if field is not COPY_DEFAULT)
+        insert_row = self._partial.get(given)
+        if insert_row is None:
+            planned = self._planned([self.columns[place] for place in given])
+            insert_row = self._partial[given] = self._row_inserter(planned)
+        return insert_row
+
+    def is_large(self, fields: Row) -> bool:
+        """Whether reading one of the fields would keep others waiting."""
+        return any(
+            len(field) > VALUE_BYTES_MAX and column.type not in AS_THEY_ARE
+            for field, column in zip(fields, self.columns, strict=False)
+            if field is not None and field is not COPY_DEFAULT
+        )
+
+    def insert_large(self, fields: Row, decoder: Decoder[Row], number: int) -> Generator[Signal, None, None]:
+        """Insert a row whose fields a copy of the node reads, since no call into C can be interrupted."""
+
+        def read() -> Generator[Signal, None, Row]:
+            yield TICK
+            return self._read(fields, decoder, number)
+
+        row = yield from carried(self._client, read(), at_once=True)
+        yield from self._patiently(partial(self._store, fields, row, decoder, number))
+
+    def _insert_batch(self, rows: Sequence[Row]) -> bool:
+        """The whole batch at once. False, with nothing done, where a row has an error or a marker: then they go one by one,
+        which finds the place."""
+        if self._may_have_markers and any(COPY_DEFAULT in fields for fields in rows):
+            return False
+        assemble, writer = self._assemble, self._writer
+        assert assemble is not None
+        assert writer is not None
+        client = self._client
+        try:
+            # Nothing reaches the write buffer before the whole batch has passed all checks.
+            made = assemble(rows)
+            writer.insert_many(client.block.current(), made, client.context)
+        except (SqlError, AttributeError, TypeError) as error:
+            if isinstance(error, SqlError) and error.sqlstate == "54000":
+                raise
+            return False
+        if self._references is not None:
+            self._references.add(made)
+        return True
+
+    def finish(self) -> Generator[Signal, None, None]:
+        """After the last row: its foreign keys, and those of all before it."""
+        client, references = self._client, self._references
+        while references is not None:
+            client.block.begin_statement()
+            try:
+                for _ in references.finish(client.runner.execution(())):
+                    yield TICK
+            except (KeyIsBusy, SqlError) as end:
+                busy = client.turns.in_the_way(end)
+                if busy is None:
+                    raise
+                yield from client.turns.after(busy)
+            else:
+                return
+
+
+Assembler = Callable[[Sequence[Row]], list[Any]]
+
+
+def assembler(
+    plan: Plan, columns: Sequence[TableColumn], convert: Sequence[Callable[[Any], Any]] | None, context: Context
+) -> Assembler | None:
+    """From decoded fields to rows by attribute number, column by column.
+
+    Only for an INSERT … VALUES ($1, …) that stores its parameters and constants as they are; None where there is more to
+    compute. HOT: about 1.5 µs a row of ten columns.
+
+    Args:
+        convert: reads a field each, of binary data; None: they are texts.
+    """
+    if not isinstance(plan, Insert) or plan.on_conflict is not None or plan.returning:
+        return None
+    if not columns:
+        return None
+    places: dict[int, int] = {}
+    if isinstance(plan.source, Values):
+        if len(plan.source.rows) != 1:
+            return None
+        places = {
+            column.id: value.number - 1
+            for column, value in zip(plan.source.columns, plan.source.rows[0], strict=True)
+            if isinstance(value, ParameterRef)
+        }
+    readers: list[tuple[int, ColumnReader]] = []  # of the field at a place; -1: there is none
+    for value in plan.values:
+        fit = None
+        if isinstance(value, ApplyTypmod):
+            fit = typmod_cast(value.type, value.typmod, value.explicit)
+            value = value.operand
+        if value is None or isinstance(value, Constant):
+            constant = None if value is None else value.value
+            readers.append((-1, partial(_repeated, constant if fit is None or constant is None else fit(constant))))
+            continue
+        place = value.number - 1 if isinstance(value, ParameterRef) else -1
+        if isinstance(value, ColumnRef):
+            place = places.get(value.id, -1)
+        if place < 0:
+            return None
+        readers.append(
+            (place, column_reader(columns[place].type, context, fit) if convert is None else each(convert[place], fit))
+        )
+    is_changed = bool(plan.target.generated)
+
+    def assemble(rows: Sequence[Row]) -> list[Any]:
+        fields: Sequence[Any] = rows.columns if isinstance(rows, ColumnRows) else list(zip(*rows, strict=True))
+        made = zip(*[read(fields[place]) for place, read in readers], strict=True)
+        return list(map(list, made)) if is_changed else list(made)
+
+    return assemble
+
+
+def _repeated(constant: Any, fields: Sequence[Any]) -> Sequence[Any]:
+    return (constant,) * len(fields)
+
+
+def _field_input(client: Client, column: TableColumn, binary: bool, recoder: Recoder | None) -> Callable[[Any], Any]:
+    """From a field to a value of the column's type; typmod is the INSERT plan's to apply, as an assignment, unless it says how to read."""
+    context = client.context
+    if binary:
+        decode = binary_decoder(column.type, -1, context)
+        recode = None if recoder is None else binary_recoder(column.type, recoder.to_server)
+        return decode if recode is None else lambda field: decode(recode(field))
+    parse = type_by_oid(column.type).input
+    typmod = column.typmod if column.type == oids.INTERVAL else -1  # 5 is five days in an interval day
+    return lambda field: parse(field, typmod, context)
+
+
+# ── TO ─────────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def _query(client: Client, node: syntax_commands.Copy) -> syntax.Statement:
+    if node.query is not None:
+        return node.query
+    assert node.relation is not None
+    relation = client.gateway.resolve_relation(client.context, node.relation)
+    if isinstance(relation, AnyView):
+        raise SqlError(
+            "42809",
+            f'cannot copy from {object_kind(relation)} "{node.relation.name}"',
+            hint="Try the COPY (SELECT ...) TO variant.",
+        )
+    if not isinstance(relation, Table):
+        kind = "sequence" if isinstance(relation, CatalogSequence) else "index"
+        raise SqlError("42809", f'cannot copy from {kind} "{node.relation.name}"')
+    columns = _chosen_columns(relation, node.columns)
+    return syntax.Select(
+        targets=[syntax.Target(expression=syntax.ColumnReference(names=[column.name])) for column in columns],
+        from_=[syntax.TableItem(relation=node.relation)],
+    )
+
+
+def _copy_out(client: Client, node: syntax_commands.Copy) -> Generator[Signal, None, int]:
+    query = _query(client, node)
+    if isinstance(query, syntax.AsOfQuery):
+        yield from as_of.begin(client.context, query.as_of)
+        query = query.query
+    client.block.current()
+    count: int = yield from client.turns.settle(lambda: carried(client, _copy_rows(client, node, query)))
+    return count
+
+
+def _copy_rows(client: Client, node: syntax_commands.Copy, query: syntax.Statement) -> Generator[Signal, None, int]:
+    """Plan the query of COPY … TO, and send its rows; returns their number."""
+    planned = client.gateway.plan_inner(client.context, query, NO_ARGUMENTS)
+    if isinstance(planned.bound.plan, Merge):
+        raise SqlError("0A000", "MERGE not supported in COPY")
+    columns = planned.columns
+    if not columns and isinstance(planned.bound.plan, Insert | Update | Delete):
+        raise SqlError("0A000", "COPY query must have a RETURNING clause")
+    names = [column.name for column in columns]
+    target = client.gateway.resolve_relation(client.context, node.relation) if node.relation is not None else None
+    options, recoder = _options(
+        node,
+        names,
+        target if isinstance(target, Table) else None,
+        client.context.get_setting("client_encoding"),
+    )
+    state = client.runner.start(planned, ())
+    planned.check_rights()
+    as_stored = _stored_columns(planned) if options.format != "binary" else None
+    batches: Iterable[Any] = planned.steps(state) if as_stored is None else _stored_rows(state, as_stored[0])
+    if planned.writes:  # it may have to run again
+        batches = yield from _gathered(batches)
+        state.transaction.told = True
+    connection = client.connection
+    code = 1 if options.format == "binary" else 0
+    connection.send(messages.copy_out_response(code, [code] * len(columns)))
+    encoder: Any = BinaryEncoder(names) if code else make_text_encoder(options, names)
+    text_recoder = None if code else recoder
+    encode = _encoder_of(client, columns, encoder, recoder, options.format, as_stored)
+
+    beginning = encoder.begin()
+    if beginning:
+        connection.send(beginning if text_recoder is None else copy_data_to_client(text_recoder, beginning))
+    count = 0
+    for batch in batches:
+        if not isinstance(batch, list):
+            yield batch
+            continue
+        if batch:
+            count += len(batch)
+            yield from client.replies.send_rows(encode, batch)
+        else:
+            yield TICK
+    ending = encoder.finish()
+    if ending:
+        connection.send(ending)
+    connection.send(messages.COPY_DONE)
+    return count
+
+
+StoredColumns = tuple[Table, tuple[int, ...]]
+"""A table, and the numbers of some of its attributes."""
+
+
+def _stored_columns(planned: PlannedStatement) -> StoredColumns | None:
+    """What a plan reads that gives a table's rows as they are stored; None where it does more than that."""
+    plan = planned.compiled.statement.plan
+    if isinstance(plan, Project) and isinstance(plan.input, Scan):
+        scan, expressions = plan.input, plan.expressions
+        places = {column.id: attribute for column, attribute in zip(scan.columns, scan.attributes, strict=True)}
+        numbers = tuple([places.get(item.id, 0) if isinstance(item, ColumnRef) else 0 for item in expressions])
+    elif isinstance(plan, Scan):
+        scan, numbers = plan, plan.attributes
+    else:
+        return None
+    is_whole = scan.path is None or (scan.path.full and scan.path.index is None and not scan.path.reverse)
+    return (scan.table, numbers) if is_whole and numbers and min(numbers) > 0 else None
+
+
+def _stored_rows(state: ExecutionState, table: Table) -> Iterator[list[Any]]:
+    """All rows of a table as bytes."""
+    start = prefix(table.storage, 0)
+    scan = state.transaction.scan(start, successor(start))
+    while not scan.done:
+        yield scan.fetch_rows(ROWS_AT_ONCE, bytes)  # type: ignore[arg-type]
+
+
+def _encoder_of(
+    client: Client,
+    columns: Sequence[Column],
+    encoder: Any,
+    recoder: Recoder | None,
+    copy_format: str,
+    as_stored: StoredColumns | None,
+) -> Callable[[Iterator[Any], int], bytes]:
+    """From rows to CopyData messages, as `Replies.send_rows` wants it.
+
+    Args:
+        as_stored: the rows are bytes, as this table has them.
+    """
+    context = client.context
+    if copy_format == "binary":
+        outputs = [_field_output(client, column, recoder) for column in columns]
+
+        def encode_binary(rows: Iterator[Any], bytes_max: int) -> bytes:
+            fields = (
+                [None if value is None else output(value) for output, value in zip(outputs, row, strict=True)]
+                for row in rows
+            )
+            encoded: bytes = encoder.rows(fields, bytes_max)
+            return encoded
+
+        return encode_binary
+    writers = [column_writer(column.type, context) for column in columns]
+    plain = [column.type in ALWAYS_PLAIN for column in columns]
+    decode = None if as_stored is None else columns_decoder(as_stored[0].columns, as_stored[1], (oids.NUMERIC,))
+
+    def encode(rows: Iterator[Any], bytes_max: int) -> bytes:
+        pieces: list[bytes] = []
+        while bytes_max > 0 and (some := list(islice(rows, ROWS_AT_ONCE))):
+            turned = zip(*some, strict=True) if decode is None else decode(some)
+            texts = [write(values) for write, values in zip(writers, turned, strict=True)]
+            if copy_format == "text" and texts:
+                encoded = encoder.columns_of(texts, plain)
+            else:
+                encoded = encoder.rows(zip(*texts, strict=True) if texts else some)
+            pieces.append(encoded if recoder is None else copy_data_to_client(recoder, encoded))
+            bytes_max -= len(encoded)
+        return b"".join(pieces)
+
+    return encode
+
+
+def _gathered(steps: Iterable[Any]) -> Generator[Signal, None, list[Any]]:
+    """All batches of rows."""
+    batches: list[Any] = []
+    for batch in steps:
+        if isinstance(batch, list):
+            batches.append(batch[:])  # the plan may use it again
+            yield TICK
+        else:
+            yield batch
+    return batches
+
+
+def _field_output(client: Client, column: Column, recoder: Recoder | None) -> Callable[[Any], Any]:
+    encode = binary_encoder(column.type, client.context)
+    recode = None if recoder is None else binary_recoder(column.type, recoder.to_client)
+    return encode if recode is None else lambda value: recode(encode(value))
+
+
+FOR_LATER.add(_copy_in)

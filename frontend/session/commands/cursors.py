@@ -1,0 +1,210 @@
+"""DECLARE, FETCH, MOVE, CLOSE: portals that SQL names.
+
+A cursor sees its transaction as it was at DECLARE, whatever the transaction writes later. A forward-only cursor is the plan's
+generator, stopped where the last FETCH left it. A SCROLL cursor keeps the rows it has produced; a cursor WITH HOLD runs to
+its end at DECLARE (its transaction's snapshot is what it shows) and outlives COMMIT.
+Without SCROLL or NO SCROLL, PostgreSQL allows backward fetches where the plan makes them cheap; here a backward fetch then
+runs on the rows kept, which are kept from the start for cursors not declared NO SCROLL. A cursor that locks its rows only goes forward.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from typing import TYPE_CHECKING
+
+from frontend.errors import SqlError
+from frontend.session.state import as_of
+from frontend.session.state.clock import postgres_now
+from frontend.session.state.portals import Portal, Rows
+from frontend.sql.executor.spilling import SpilledRows, count_of
+from frontend.sql.parser import syntax, syntax_commands
+
+if TYPE_CHECKING:
+    from frontend.gateway.plan_cache import Arguments
+    from frontend.offload.tasks import Signal
+    from frontend.session.state.client import Client
+
+
+def find(client: Client, name: str) -> Portal:
+    """34000 where there is no such cursor."""
+    portal = client.portals.by_name.get(name)
+    if portal is None:
+        raise SqlError("34000", f'cursor "{name}" does not exist')
+    return portal
+
+
+def declare(client: Client, node: syntax_commands.DeclareCursor, arguments: Arguments) -> Generator[Signal, None, None]:
+    """DECLARE name CURSOR FOR query."""
+    if not node.hold and not client.block.has_several and client.block.transaction is None:
+        raise SqlError("25P01", "DECLARE CURSOR can only be used in transaction blocks")
+    if node.name in client.portals.by_name:
+        raise SqlError("42P03", f'cursor "{node.name}" already exists')
+    query = node.query
+    if isinstance(query, syntax.AsOfQuery):
+        yield from as_of.begin(client.context, query.as_of)
+        query = query.query
+    client.block.current()
+    portal = yield from client.turns.settle(lambda: _opened(client, node, query, arguments))
+    client.portals.by_name[node.name] = portal
+
+
+def _opened(
+    client: Client, node: syntax_commands.DeclareCursor, query: syntax.Statement, arguments: Arguments
+) -> Generator[Signal, None, Portal]:
+    """A new cursor. It gets its name when it is certain that this need not run again."""
+    planned = client.gateway.plan_inner(client.context, query, arguments)
+    if planned.writes:
+        _check_locking(node, query)
+    code = 1 if node.binary else 0
+    portal = Portal(node.name, None, planned, arguments.values, (code,) * len(planned.columns), planned.columns)
+    portal.sql = client.current_sql
+    portal.created_us = postgres_now()
+    portal.scroll = node.scroll is not False and not planned.writes
+    portal.level = len(client.block.savepoints)
+    if planned.writes:
+        yield from client.portals.gather(portal)
+    else:
+        client.portals.start(portal, in_pieces=True)
+    if portal.scroll or node.hold:
+        portal.kept = SpilledRows(client.limits.files)
+    if node.hold:
+        yield from _keep(portal, 0)
+        portal.hold = True
+    return portal
+
+
+def _check_locking(node: syntax_commands.DeclareCursor, query: syntax.Statement) -> None:
+    """Refuse what PostgreSQL refuses of a cursor that locks its rows."""
+    locking = query.locking if isinstance(query, syntax.Select) else []
+    clause = f"FOR {locking[0].strength.upper()}" if locking else "FOR UPDATE"
+    if node.hold:
+        raise SqlError(
+            "0A000",
+            f"DECLARE CURSOR WITH HOLD ... {clause} is not supported",
+            detail="Holdable cursors must be READ ONLY.",
+        )
+    if node.scroll:
+        raise SqlError(
+            "0A000",
+            f"DECLARE SCROLL CURSOR ... {clause} is not supported",
+            detail="Scrollable cursors must be READ ONLY.",
+        )
+    if node.insensitive:
+        raise SqlError(
+            "42P11",
+            f"DECLARE INSENSITIVE CURSOR ... {clause} is not valid",
+            detail="Insensitive cursors must be READ ONLY.",
+        )
+
+
+def _keep(portal: Portal, wanted: int) -> Generator[Signal, None, None]:
+    """Produce rows until `wanted` are kept (0: all)."""
+    assert portal.kept is not None
+    while portal.has_rows or not portal.exhausted:
+        missing = wanted - portal.kept.total
+        if wanted and missing <= 0:
+            return
+        rows = yield from portal.take_ready(max(missing, 0))
+        portal.kept.extend(rows)
+        if rows and portal.account(rows):
+            yield from portal.spill(portal.kept)
+
+
+def fetch(client: Client, node: syntax_commands.Fetch) -> Generator[Signal, None, tuple[Portal, Rows, int]]:
+    """FETCH or MOVE: (cursor, rows, number of rows moved over)."""
+    portal = find(client, node.cursor)
+    if portal.failed:
+        raise SqlError("55000", f'portal "{portal.name}" cannot be run')
+    direction, count = node.direction, node.count
+    if direction == "backward" and count is not None and count < 0:
+        direction, count = "forward", -count
+    if direction == "forward" and (count is None or count >= 0):
+        rows = yield from _forward(portal, count)
+    elif not portal.scroll:
+        rows = yield from _jump_forward(portal, direction, count)
+    else:
+        rows = yield from _scroll(portal, direction, count)
+    return portal, rows, count_of(rows)
+
+
+def _forward_only() -> SqlError:
+    return SqlError(
+        "55000", "cursor can only scan forward", hint="Declare it with SCROLL option to enable backward scan."
+    )
+
+
+def _jump_forward(portal: Portal, direction: str, count: int | None) -> Generator[Signal, None, Rows]:
+    """Absolute and relative fetches with NO SCROLL: as long as they lead forward from the cursor's position."""
+    steps = count or 0
+    if direction == "absolute" and steps > 0 and not portal.at_end:
+        steps -= portal.place
+    elif direction != "relative":
+        steps = 0
+    if steps <= 0:
+        raise _forward_only()
+    passed = yield from _forward(portal, steps)
+    if count_of(passed) < steps:
+        return []
+    return passed.between(steps - 1, steps) if isinstance(passed, SpilledRows) else passed[-1:]
+
+
+def _forward(portal: Portal, count: int | None) -> Generator[Signal, None, Rows]:
+    """The next `count` rows (None: all); 0 re-fetches the current row."""
+    kept = portal.kept
+    if kept is None or not portal.scroll:
+        if count == 0:
+            if portal.place > 0 and not portal.at_end:
+                raise _forward_only()
+            return []
+        if kept is None:
+            rows = yield from portal.take(count or 0)
+        else:
+            rows = kept.between(portal.place, kept.total if count is None else portal.place + count)
+        portal.place += count_of(rows)
+        portal.at_end = count is None or count_of(rows) < count
+        return rows
+    if count == 0:
+        return kept.between(portal.place - 1, portal.place) if portal.place else []
+    wanted = 0 if count is None else portal.place + count
+    yield from _keep(portal, wanted)
+    rows = kept.between(portal.place, wanted or kept.total)
+    at_end = count is None or count_of(rows) < count
+    portal.place += count_of(rows)
+    if at_end:
+        portal.place = kept.total + 1
+    return rows
+
+
+def _scroll(portal: Portal, direction: str, count: int | None) -> Generator[Signal, None, Rows]:
+    """Backward, absolute and relative fetches over kept rows. `place` is the 1-based row the cursor is on: 0 before the
+    first, len + 1 after the last."""
+    kept = portal.kept
+    assert kept is not None
+    if direction == "forward":
+        direction, count = "backward", -(count or 0)
+    if direction == "backward":
+        if count is not None and count < 0:
+            return (yield from _forward(portal, -count))
+        if count == 0:
+            return kept.between(portal.place - 1, portal.place) if portal.place else []
+        here = min(portal.place, kept.total + 1)
+        low = 0 if count is None else max(here - 1 - count, 0)
+        rows = list(kept.between(low, max(here - 1, 0)))[::-1]
+        portal.place = low + 1 if count is not None and here - 1 - count >= 0 else 0
+        return rows
+    target = count or 0
+    if direction == "relative":
+        target += portal.place
+    elif target < 0:
+        yield from _keep(portal, 0)
+        target += kept.total + 1
+    if target > 0:
+        yield from _keep(portal, target)
+    portal.place = max(0, min(target, kept.total + 1))
+    return kept.between(target - 1, target) if target > 0 else []
+
+
+def close(client: Client, name: str) -> None:
+    """CLOSE name."""
+    find(client, name)
+    client.portals.close(name)

@@ -1,0 +1,505 @@
+"""Statements that are no queries: SET, SHOW, PREPARE, cursors, EXPLAIN, DDL … each a function in one table.
+
+    run(client, node, text, arguments) ──▶ CommandResult(tag, columns and rows where it returns any)
+
+What is neither here nor a query is refused with 0A000 by name.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from frontend.access.privileges import Principal, denied, object_kind
+from frontend.errors import SqlError, unsupported
+from frontend.gateway.plan_cache import NO_ARGUMENTS, Arguments, PlannedStatement
+from frontend.offload.tasks import TICK, Signal
+from frontend.session.commands import concurrent_index, copy, cursors, do_block, lock_table, transactions
+from frontend.session.commands.audit import note_definition
+from frontend.session.commands.ddl import DDL_STATEMENTS, SessionEnvironment, execute_ddl
+from frontend.session.commands.explain import explain_columns, explain_statement
+from frontend.session.state import as_of, identity
+from frontend.session.state.clock import postgres_now
+from frontend.session.state.prepared import PreparedStatement
+from frontend.settings.privileges import may_examine, require_examinable
+from frontend.sql.ddl.setting_values import written_value
+from frontend.sql.executor.state import ExecutionState
+from frontend.sql.executor.values import waiting
+from frontend.sql.parser import syntax, syntax_commands, syntax_upkeep
+from frontend.sql.plan.logical import Column
+from frontend.stream.slots import position_of_snapshot
+from frontend.transaction.write_only_buffer import UnreadWrites
+from frontend.types import oids
+from storage.catalog.objects import CHECKPOINT_ROLE_OID, Table, View, is_temporary
+from storage.optimizations import ENABLED
+
+if TYPE_CHECKING:
+    from frontend.session.state.client import Client
+    from storage.catalog.objects import Relation
+
+Steps = Generator[Signal, None, "CommandResult"]
+
+
+@dataclass(frozen=True, slots=True)
+class CommandResult:
+    """What a command tells the client; `columns` None: nothing but the tag. `formats`: those of a simple query's rows where
+    they are not text (FETCH from a BINARY cursor)."""
+
+    tag: str
+    columns: Sequence[Column] | None = None
+    rows: Sequence[Sequence[Any]] = ()
+    formats: tuple[int, ...] = ()
+
+
+def text_column(name: str) -> Column:
+    """A result column of type text."""
+    return Column(id=0, name=name, type=oids.TEXT)
+
+
+_JOB_COLUMNS = (text_column("job_id"),)
+"""Of CREATE INDEX ASYNC."""
+
+
+def run(client: Client, node: syntax.Statement, text: str, arguments: Arguments = NO_ARGUMENTS) -> Steps:
+    """Run a command; gives way while it works."""
+    handler = HANDLERS.get(type(node))
+    if handler is not None:
+        return (yield from handler(client, node, arguments))
+    if isinstance(node, DDL_STATEMENTS):
+        return (yield from _run_ddl(client, node, text, arguments))
+    if isinstance(node, syntax_commands.UnsupportedStatement):
+        raise unsupported(node.name)
+    raise unsupported(_spelled(type(node).__name__))
+
+
+def run_settled(client: Client, node: syntax.Statement, text: str, arguments: Arguments = NO_ARGUMENTS) -> Steps:
+    """The same; a command that changes data or definitions waits for others, and may run again (`frontend.session.state.retry`)."""
+    result: CommandResult
+    if isinstance(node, concurrent_index.Concurrent) and node.concurrently:
+        result = CommandResult((yield from concurrent_index.run(client, node, text, arguments)))
+    elif (
+        isinstance(node, syntax_commands.CreateIndex)
+        and node.asynchronous
+        and concurrent_index.must_defer(client, node)
+    ):
+        jobs = yield from concurrent_index.run_deferred(client, node, text, arguments)
+        result = CommandResult("CREATE INDEX", _JOB_COLUMNS, [(job.job_id,) for job in jobs])
+    elif isinstance(node, _SETTLED) or (isinstance(node, syntax_commands.SetConstraints) and client.block.deferred):
+        result = yield from client.turns.settle(lambda: run(client, node, text, arguments))
+    else:
+        result = yield from run(client, node, text, arguments)
+    note_definition(client, node, text)
+    return result
+
+
+def _run_in_do(client: Client, node: syntax.Statement, text: str) -> Steps:
+    """Each command gets its own line in the audit log, because the text of a DO can hide what it runs."""
+    result: CommandResult = yield from run(client, node, text)
+    note_definition(client, node, text)
+    return result
+
+
+def command_name(node: syntax.Statement) -> str:
+    """What PostgreSQL calls a statement that changes the schema."""
+    if isinstance(node, syntax_commands.Drop):
+        return f"DROP {node.kind.upper()}"
+    if isinstance(node, syntax_commands.AlterTable | syntax_commands.SetSchema | syntax_commands.SetOwner):
+        return f"ALTER {node.kind.upper()}"
+    if isinstance(node, syntax_commands.Rename):
+        return f"ALTER {(node.relation_kind if node.relation is not None else node.kind).upper()}"
+    if isinstance(node, syntax_commands.CreateTable) and node.query is not None:
+        return "CREATE TABLE AS"
+    if isinstance(node, syntax_commands.Grant | syntax_commands.GrantRole):
+        return ("GRANT" if node.grant else "REVOKE") + (" ROLE" if isinstance(node, syntax_commands.GrantRole) else "")
+    if isinstance(node, syntax.Truncate):
+        return "TRUNCATE TABLE"
+    return _spelled(type(node).__name__)
+
+
+def _spelled(name: str) -> str:
+    """CreateTable → CREATE TABLE."""
+    return "".join(" " + letter if letter.isupper() else letter for letter in name).strip().upper()
+
+
+def columns_of(client: Client, node: syntax.Statement | None) -> Sequence[Column]:
+    """What Describe says of a command: its result columns, without running it."""
+    if isinstance(node, syntax_commands.Show):
+        if node.name is None:
+            return _SHOW_ALL_COLUMNS
+        return (text_column(client.settings.show(node.name)[0]),)
+    if isinstance(node, syntax_commands.Explain):
+        return explain_columns(node)
+    if isinstance(node, syntax_commands.Execute):
+        prepared = client.statements.by_name.get(node.name)
+        if prepared is None:
+            return ()  # its execution says so
+        planned = client.statements.plan(prepared)
+        return planned.columns if planned is not None else columns_of(client, prepared.node)
+    if isinstance(node, syntax_commands.CreateIndex) and node.asynchronous:
+        return _JOB_COLUMNS
+    if isinstance(node, syntax_commands.Fetch) and not node.move:
+        portal = client.portals.by_name.get(node.cursor)
+        return portal.columns if portal is not None else ()
+    return ()
+
+
+# ── settings ───────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def _plain(
+    step: Callable[[Client, Any, Arguments], CommandResult],
+) -> Callable[[Client, Any, Arguments], Steps]:
+    """A command that is done at once, as a task."""
+
+    def steps(client: Client, node: Any, arguments: Arguments) -> Steps:
+        return step(client, node, arguments)
+        yield TICK
+
+    return steps
+
+
+def _set(client: Client, node: syntax_commands.Set, arguments: Arguments) -> CommandResult:
+    if node.local:
+        transactions.warn_outside_block(client, "SET LOCAL")
+    client.context.set_setting(node.name, written_value(node), node.local)
+    return CommandResult("SET")
+
+
+def _import_snapshot(client: Client, name: str) -> Steps:
+    """SET TRANSACTION SNAPSHOT: the transaction reads where CREATE_REPLICATION_SLOT or pg_export_snapshot() did."""
+    transactions.warn_outside_block(client, "SET TRANSACTION")
+    if client.settings.get("transaction_isolation") not in ("repeatable read", "serializable"):
+        raise SqlError(
+            "0A000", "a snapshot-importing transaction must have isolation level SERIALIZABLE or REPEATABLE READ"
+        )
+    yield from as_of.begin_at_position(client.context, position_of_snapshot(name))
+    return CommandResult("SET")
+
+
+def _set_transaction(client: Client, node: syntax_commands.SetTransaction, arguments: Arguments) -> Steps:
+    if node.snapshot is not None:
+        return (yield from _import_snapshot(client, node.snapshot))
+    modes = node.modes
+    prefix = "default_" if node.session else ""
+    if not node.session:
+        transactions.warn_outside_block(client, "SET TRANSACTION")
+    for name, value in transactions.mode_settings(modes):
+        client.context.set_setting(prefix + name, value, not node.session)
+    if modes.as_of is not None and node.session:
+        raise SqlError(
+            "0A000", "AS OF is not possible in SET SESSION CHARACTERISTICS", position=modes.as_of.position or None
+        )
+    if client.block.has_several:
+        yield from transactions.read_in_past(client, modes)
+    return CommandResult("SET")
+
+
+def _set_constraints(client: Client, node: syntax_commands.SetConstraints, arguments: Arguments) -> Steps:
+    yield from transactions.set_constraints(client, node)
+    return CommandResult("SET CONSTRAINTS")
+
+
+def _reset(client: Client, node: syntax_commands.Reset, arguments: Arguments) -> CommandResult:
+    if node.name is None:
+        client.settings.reset_all(in_transaction=True)
+    else:
+        client.context.set_setting(node.name, None, False)
+    return CommandResult("RESET")
+
+
+_SHOW_ALL_COLUMNS = (text_column("name"), text_column("setting"), text_column("description"))
+
+
+def _show(client: Client, node: syntax_commands.Show, arguments: Arguments) -> CommandResult:
+    if node.name is None:
+        principal = client.context.principal
+        rows = [row for row in client.settings.all() if may_examine(principal, row[0])]
+        return CommandResult("SHOW", _SHOW_ALL_COLUMNS, rows)
+    require_examinable(client.context.principal, node.name)
+    name, value = client.settings.show(node.name)
+    return CommandResult("SHOW", (text_column(name),), [(value,)])
+
+
+def _discard(client: Client, node: syntax_commands.Discard, arguments: Arguments) -> Steps:
+    if node.target == "all":
+        transactions.require_alone(client, "DISCARD ALL")
+        client.portals.close_all()
+        identity.set_session_role(client.context, None, local=False)
+        client.settings.reset_all()
+        client.inbox.change("", listens=False)
+        yield from waiting(client.locks.give_all_back())
+        client.statements.by_name.clear()
+        client.context.sequences.discard()
+        _drop_temporary(client)
+    elif node.target == "sequences":
+        client.context.sequences.discard()
+    elif node.target == "temporary":
+        _drop_temporary(client)
+    return CommandResult(f"DISCARD {'TEMP' if node.target == 'temporary' else node.target.upper()}")
+
+
+def _drop_temporary(client: Client) -> None:
+    """Everything that is temporary, but for the schema."""
+    block = client.block
+    schema = block.catalog.temporary_schema
+    if schema is not None:
+        gone = [oid for oid in block.catalog.objects if is_temporary(oid) and oid != schema.oid]
+        block.current_draft().drop(*gone)
+
+
+# ── prepared statements ────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def _prepare(client: Client, node: syntax_commands.Prepare, arguments: Arguments) -> CommandResult:
+    if node.name in client.statements.by_name:
+        raise SqlError("42P05", f'prepared statement "{node.name}" already exists')
+    declared = [client.gateway.resolve_type(client.context, type_name)[0] for type_name in node.types]
+    prepared = PreparedStatement(node.name, client.current_sql, node.statement, declared, postgres_now(), True)
+    client.statements.plan_first(prepared)
+    client.statements.by_name[node.name] = prepared
+    return CommandResult("PREPARE")
+
+
+def _execute(client: Client, node: syntax_commands.Execute, arguments: Arguments) -> Steps:
+    prepared = client.statements.find(node.name)
+    if isinstance(prepared.node, syntax.AsOfQuery):
+        past, values = yield from _enter_past(client, prepared, prepared.node, node)
+        return (yield from _run_prepared(client, past, values))
+    planned = client.statements.plan(prepared)
+    _check_arguments(node, len(prepared.parameters))
+    values = [
+        _value(client, argument, client.runner.execution(()), oid)
+        for argument, oid in zip(node.arguments, prepared.parameters, strict=True)
+    ]
+    if planned is None:
+        assert prepared.node is not None
+        return (yield from run(client, prepared.node, prepared.sql, Arguments(values, prepared.parameters)))
+    return (yield from _run_prepared(client, planned, values))
+
+
+def _value(client: Client, argument: syntax.Expression, state: ExecutionState, type_oid: int) -> Any:
+    """An argument of EXECUTE, cast to the parameter's type."""
+    return client.gateway.plan_cast(client.context, argument, type_oid).compiled.run_inline(state)[0][0]
+
+
+def _check_arguments(node: syntax_commands.Execute, count: int) -> None:
+    if len(node.arguments) != count:
+        raise SqlError(
+            "42601",
+            f'wrong number of parameters for prepared statement "{node.name}"',
+            detail=f"Expected {count} parameters but got {len(node.arguments)}.",
+        )
+
+
+def _enter_past(
+    client: Client, prepared: PreparedStatement, query: syntax.AsOfQuery, node: syntax_commands.Execute
+) -> Generator[Signal, None, tuple[PlannedStatement, list[Any]]]:
+    """The plan and the parameters of a query AS OF, whose arguments say where in the past they have a meaning."""
+    types = as_of.parameter_types(client.context, query.as_of, prepared.parameters or prepared.declared)
+    given = {
+        number: _value(client, node.arguments[number - 1], as_of.reading_now(client.context, ()), oid)
+        for number, oid in types.items()
+        if number <= len(node.arguments)
+    }
+    if len(given) < len(types):
+        _check_arguments(node, max(types))
+    yield from as_of.begin(client.context, query.as_of, given, types)
+    planned = client.statements.plan(prepared)
+    assert planned is not None
+    _check_arguments(node, len(planned.parameters))
+    values = [
+        _value(client, argument, as_of.reading_now(client.context, ()), oid)
+        for argument, oid in zip(node.arguments, planned.parameters, strict=True)
+    ]
+    return planned, values
+
+
+def _run_prepared(client: Client, planned: PlannedStatement, values: Sequence[Any]) -> Steps:
+    state = client.runner.start(planned, values)
+    rows: list[Sequence[Any]] = []
+    for batch in planned.steps(state):
+        if isinstance(batch, list):
+            rows.extend(batch)
+            yield TICK
+        else:
+            yield batch
+    count = len(rows) if planned.tag == "SELECT" else state.processed
+    return CommandResult(f"{planned.tag} {count}", planned.columns or None, rows)
+
+
+def _deallocate(client: Client, node: syntax_commands.Deallocate, arguments: Arguments) -> CommandResult:
+    if node.name is None:
+        client.statements.by_name.clear()
+        return CommandResult("DEALLOCATE ALL")
+    client.statements.find(node.name)
+    del client.statements.by_name[node.name]
+    return CommandResult("DEALLOCATE")
+
+
+# ── transactions, cursors, EXPLAIN, DDL ────────────────────────────────────────────────────────────────────────────
+
+
+def _transaction(client: Client, node: syntax_commands.Transaction, arguments: Arguments) -> Steps:
+    tag = yield from transactions.run(client, node)
+    return CommandResult(tag)
+
+
+def _declare(client: Client, node: syntax_commands.DeclareCursor, arguments: Arguments) -> Steps:
+    yield from cursors.declare(client, node, arguments)
+    return CommandResult("DECLARE CURSOR")
+
+
+def _fetch(client: Client, node: syntax_commands.Fetch, arguments: Arguments) -> Steps:
+    portal, rows, count = yield from cursors.fetch(client, node)
+    if node.move:
+        return CommandResult(f"MOVE {count}")
+    return CommandResult(f"FETCH {count}", portal.columns, rows, portal.formats)
+
+
+def _close(client: Client, node: syntax_commands.CloseCursor, arguments: Arguments) -> CommandResult:
+    if node.name is None:
+        client.portals.close_all()
+        return CommandResult("CLOSE CURSOR ALL")
+    cursors.close(client, node.name)
+    return CommandResult("CLOSE CURSOR")
+
+
+def _explain(client: Client, node: syntax_commands.Explain, arguments: Arguments) -> Steps:
+    rows = yield from explain_statement(client, node, arguments)
+    return CommandResult("EXPLAIN", explain_columns(node), rows)
+
+
+def _writes_last(node: syntax.Statement) -> bool:
+    """Whether a definition writes rows and entries after it has read everything."""
+    if isinstance(node, syntax_commands.AlterTable):
+        return [action.kind for action in node.actions] == ["add constraint"]
+    return isinstance(node, syntax_commands.CreateIndex) or (
+        isinstance(node, syntax_upkeep.Cluster) and node.relation is not None
+    )
+
+
+def _run_ddl(client: Client, node: syntax.Statement, text: str, arguments: Arguments) -> Steps:
+    transaction = client.block.current()
+    if isinstance(node, syntax_commands.Vacuum):
+        if not node.analyze_only:
+            transactions.require_alone(client, "VACUUM")
+    elif transaction.read_only:
+        raise SqlError("25006", f"cannot execute {command_name(node)} in a read-only transaction")
+    if concurrent_index.is_concurrent(node):
+        raise SqlError("25001", f"{command_name(node)} CONCURRENTLY cannot be executed from a function")
+    if client.block.is_alone and _writes_last(node) and ENABLED.write_only_buffers:
+        transaction.unread = UnreadWrites()
+    environment = SessionEnvironment(client, arguments)
+    tag = yield from execute_ddl(client, node, text, environment)
+    if isinstance(node, syntax_commands.CreateIndex) and node.asynchronous:
+        return CommandResult(tag, _JOB_COLUMNS, [(job.job_id,) for job in environment.submitted])
+    return CommandResult(tag)
+
+
+def _lock(client: Client, node: syntax_commands.Lock, arguments: Arguments) -> Steps:
+    if not client.block.has_several:
+        raise SqlError("25P01", "LOCK TABLE can only be used in transaction blocks")
+    tables: dict[int, Table] = {}
+    for target in node.targets:
+        relation = client.gateway.resolve_relation(client.context, target.relation)
+        require = partial(_require_lock, client, node.mode)
+        require(relation)
+        tables.update((table.oid, table) for table in lock_table.tables_of(client.context.catalog, relation, require))
+    yield from lock_table.lock_tables(client, list(tables.values()), node.mode, waits=not node.nowait)
+    return CommandResult("LOCK TABLE")
+
+
+def _require_lock(client: Client, mode: str, relation: Relation, role: int | None = None) -> None:
+    """42501 without a privilege that PostgreSQL asks of LOCK TABLE: the stronger ones allow the weaker modes, too. `role`: None: the one who asks."""
+    asking = client.context.principal
+    principal = asking if role is None else Principal(asking.catalog, role)
+    letters = "wdD"
+    if mode == "access share":
+        letters += "r"
+    if mode in ("access share", "row share", "row exclusive"):
+        letters += "a"
+    if isinstance(relation, Table | View) and principal.relation_rights(relation).isdisjoint(letters):
+        raise denied(object_kind(relation), relation.name)
+
+
+def _refuse(feature: str) -> Callable[[Client, Any, Arguments], Steps]:
+    def refuse(client: Client, node: Any, arguments: Arguments) -> CommandResult:
+        raise unsupported(feature)
+
+    return _plain(refuse)
+
+
+def _call(client: Client, node: syntax_commands.Call, arguments: Arguments) -> Steps:
+    """CALL sys.wait_for_job(…), which is a procedure in Aurora DSQL."""
+    if node.call.names != ["sys", "wait_for_job"]:
+        raise unsupported("CALL")
+    query = syntax.Select(targets=[syntax.Target(expression=node.call)])
+    planned = client.gateway.plan_inner(client.context, query, arguments)
+    yield from _run_prepared(client, planned, arguments.values)
+    return CommandResult("CALL")
+
+
+def _do(client: Client, node: syntax_commands.Do, arguments: Arguments) -> Steps:
+    yield from do_block.run(client, node, _run_in_do)
+    return CommandResult("DO")
+
+
+def _listen(client: Client, node: syntax_commands.Listen, arguments: Arguments) -> CommandResult:
+    client.inbox.change(node.channel, listens=True)
+    return CommandResult("LISTEN")
+
+
+def _unlisten(client: Client, node: syntax_commands.Unlisten, arguments: Arguments) -> CommandResult:
+    client.inbox.change(node.channel or "", listens=False)
+    return CommandResult("UNLISTEN")
+
+
+def _notify(client: Client, node: syntax_commands.Notify, arguments: Arguments) -> CommandResult:
+    client.context.system.notify(node.channel, node.payload or "")
+    return CommandResult("NOTIFY")
+
+
+def _checkpoint(client: Client, node: syntax_commands.Checkpoint, arguments: Arguments) -> CommandResult:
+    if not client.context.principal.has_rights_of(CHECKPOINT_ROLE_OID):
+        detail = 'Only roles with privileges of the "pg_checkpoint" role may execute this command.'
+        raise SqlError("42501", "permission denied to execute CHECKPOINT command", detail=detail)
+    client.gateway.view.flush()
+    return CommandResult("CHECKPOINT")
+
+
+_SETTLED: tuple[type[syntax.Statement], ...] = (
+    syntax_commands.Explain,
+    syntax_commands.Execute,
+    *DDL_STATEMENTS,
+)
+
+HANDLERS: dict[type[syntax.Statement], Callable[[Client, Any, Arguments], Steps]] = {
+    syntax_commands.Set: _plain(_set),
+    syntax_commands.SetTransaction: _set_transaction,
+    syntax_commands.SetConstraints: _set_constraints,
+    syntax_commands.Reset: _plain(_reset),
+    syntax_commands.Show: _plain(_show),
+    syntax_commands.Discard: _discard,
+    syntax_commands.Prepare: _plain(_prepare),
+    syntax_commands.Execute: _execute,
+    syntax_commands.Deallocate: _plain(_deallocate),
+    syntax_commands.Transaction: _transaction,
+    syntax_commands.DeclareCursor: _declare,
+    syntax_commands.Fetch: _fetch,
+    syntax_commands.CloseCursor: _plain(_close),
+    syntax_commands.Explain: _explain,
+    syntax_commands.Lock: _lock,
+    syntax_commands.Listen: _plain(_listen),
+    syntax_commands.Notify: _plain(_notify),
+    syntax_commands.Unlisten: _plain(_unlisten),
+    syntax_commands.Checkpoint: _plain(_checkpoint),
+    syntax_commands.Call: _call,
+    syntax_commands.Do: _do,
+}
+
+
+def run_copy(client: Client, node: syntax_commands.Copy) -> Generator[Signal, None, bytes]:
+    """COPY in either direction; returns the CommandComplete message."""
+    return (yield from copy.run(client, node))

@@ -1,0 +1,330 @@
+"""DO: runs a body of PL/pgSQL (`frontend/sql/parser/plpgsql.py`) in the session's transaction.
+
+outermost savepoint ─▶ statement, statement …       each sees what is committed, and waits for others, as any does (`frontend.session.state.retry`)
+        ▲               └ block with EXCEPTION: savepoint ─▶ error ─▶ back to it ─▶ handler
+        └─ another region has changed what the body has written: all of it again
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Hashable, Sequence
+from copy import deepcopy
+from functools import partial
+from time import perf_counter
+from typing import TYPE_CHECKING, Any
+
+from frontend.errors import SqlError, unsupported
+from frontend.gateway.plan_cache import NO_ARGUMENTS, PLANNABLE, PlannedStatement
+from frontend.offload.tasks import TICK, Signal
+from frontend.session.state.retry import AGAIN_SECONDS_MAX, Work
+from frontend.sql.deparse.stored_text import walk
+from frontend.sql.functions.text_output import output_text
+from frontend.sql.parser import plpgsql, syntax, syntax_commands
+from frontend.types import oids
+
+if TYPE_CHECKING:
+    from frontend.session.state.client import Client
+    from frontend.session.state.prepared import PreparedStatement
+    from frontend.sql.parser.statements import Parsed
+    from frontend.sql.parser.syntax import Statement
+
+Steps = Generator[Signal, None, None]
+Command = Callable[["Client", "Statement", str], Generator[Signal, None, Any]]
+"""How a statement is run that has no plan (`frontend.session.commands.dispatch.run`)."""
+
+_SAVEPOINT = " DO"
+_QUERY_CANCELED = "57014"
+"""WHEN OTHERS does not catch a cancel or timeout."""
+_NEVER_CAUGHT = ("0A", "XX")
+"""SQLSTATE classes that no handler catches: unsupported features and internal errors. PostgreSQL may well run the
+statement, so a handler that ignored the error would let a migration succeed without doing its work."""
+
+_REFUSED = (
+    syntax_commands.Transaction,
+    syntax_commands.Copy,
+    syntax_commands.DeclareCursor,
+    syntax_commands.Fetch,
+    syntax_commands.CloseCursor,
+    syntax_commands.Do,
+    syntax_commands.Discard,
+    syntax_commands.Vacuum,
+)
+_SEE_VARIABLES = (*PLANNABLE, syntax_commands.CreateTable, syntax_commands.Explain)
+
+
+def run(client: Client, node: syntax_commands.Do, command: Command) -> Steps:
+    """Run the body.
+
+    Raises:
+        SqlError: of a statement in it, with CONTEXT; 42704, an unknown language; 0A000, what is not done.
+    """
+    if node.body is None:
+        raise SqlError("42601", "no inline code specified")
+    language = (node.language or "plpgsql").lower()
+    if language != "plpgsql":
+        if language in ("c", "internal", "sql"):
+            raise SqlError("0A000", f'language "{language}" does not support inline code execution')
+        raise SqlError("42704", f'language "{language}" does not exist')
+    body = plpgsql.parse_body(node.body)
+    block, notices = client.block, client.context.notices
+    block.look_again()
+    give_up = perf_counter() + AGAIN_SECONDS_MAX
+    notices_mark, was_alone = notices.mark(), block.is_alone
+    block.current()
+    block.savepoint(_SAVEPOINT)
+    block.in_do = True
+    block.is_alone = False  # the next statement may read what one has written
+    try:
+        while True:
+            try:
+                yield from _Execution(client, command).body(body)
+            except SqlError as error:
+                if not _is_lost(client, error) or perf_counter() > give_up:
+                    raise
+            else:
+                return
+            yield TICK
+            block.restore_session()
+            for _ in block.prepare_rollback_to(_SAVEPOINT):
+                yield TICK
+            block.rollback_to(_SAVEPOINT)
+            block.look_again()  # raises where it was an earlier statement of the transaction that has lost
+            notices.begin_again(notices_mark)
+    finally:
+        block.in_do, block.is_alone = False, was_alone
+        client.turns.end_statement()
+        if block.savepoints:  # a session that is ended has none any more
+            block.release(_SAVEPOINT, ends_read_only=False)
+
+
+def _is_lost(client: Client, error: SqlError) -> bool:
+    """Whether a READ COMMITTED transaction has lost to another region. PostgreSQL has no such error, so it is not for handlers."""
+    return error.sqlstate == "40001" and client.block.current().movable
+
+
+class _Execution:
+    """One run of a body."""
+
+    __slots__ = ("_caught", "_client", "_command", "_located", "_restorers", "_variables")
+
+    def __init__(self, client: Client, command: Command) -> None:
+        self._client = client
+        self._command = command
+        self._located: SqlError | None = None  # whose CONTEXT says where it was
+        self._caught: SqlError | None = None  # the error of the innermost running handler
+        self._restorers: dict[Hashable, Callable[[], None]] = {}
+        self._variables: dict[str, syntax.Expression] = {"found": _boolean(False)}
+
+    def body(self, body: plpgsql.Block) -> Steps:
+        """All of it. Afterwards the block's restorers are those of the whole body."""
+        block, prepared = self._client.block, self._client.statements.by_name
+        block.restorers.clear()
+        block.remember_settings()  # before the savepoints of handlers, which may go back further than the first SET
+        block.restorers["prepared"] = partial(_put_back, prepared, prepared.copy())
+        try:
+            yield from self.block(body)
+        finally:
+            self._keep_restorers()
+            block.restorers.update(self._restorers)
+
+    def _keep_restorers(self) -> None:
+        """Before the next statement forgets them. Of each name the first counts."""
+        for name, restore in self._client.block.restorers.items():
+            self._restorers.setdefault(name, restore)
+
+    def _settle(self, work: Callable[[], Work]) -> Work:
+        self._keep_restorers()
+        return self._client.turns.settle(work)
+
+    def statements(self, statements: Sequence[plpgsql.Statement]) -> Steps:
+        for statement in statements:
+            try:
+                yield from self._statement(statement)
+            except SqlError as error:
+                if error is not self._located:
+                    self._located = error
+                    error.position = None  # it would be one in the body
+                    error.context = "\n".join(filter(None, (error.context, _where(statement))))
+                raise
+
+    def block(self, block: plpgsql.Block) -> Steps:
+        """BEGIN … END."""
+        if not block.handlers:
+            yield from self.statements(block.statements)
+            return
+        transaction = self._client.block
+        transaction.savepoint(_SAVEPOINT)
+        try:
+            yield from self.statements(block.statements)
+        except SqlError as error:
+            handler = _handler(block, error)
+            if handler is None or _is_lost(self._client, error):
+                raise
+            transaction.rollback_to(_SAVEPOINT)
+            caught = error
+        else:
+            return
+        finally:  # also where the body is going to run again
+            if len(transaction.savepoints) > 1:
+                transaction.release(_SAVEPOINT)
+        outer, outer_caught = self._variables, self._caught
+        self._variables = outer | {"sqlstate": _text(caught.sqlstate), "sqlerrm": _text(caught.message)}
+        self._caught = caught
+        try:
+            yield from self.statements(handler.statements)
+        finally:
+            self._caught = outer_caught
+            self._variables = outer | {"found": self._variables["found"]}
+
+    def _with_variables(self, node: Statement) -> Statement:
+        """Return the statement with the current values attached to the names of FOUND, SQLSTATE and SQLERRM."""
+        if not isinstance(node, _SEE_VARIABLES) or not self._references(node):
+            return node
+        node = deepcopy(node)
+        for reference in self._references(node):
+            reference.variable = self._variables[reference.names[0]]
+        return node
+
+    def _references(self, node: Statement) -> list[syntax.ColumnReference]:
+        query = node.query if isinstance(node, syntax_commands.CreateTable) else node
+        names = [item for item in walk(query) if isinstance(item, syntax.ColumnReference) and not item.star]
+        return [item for item in names if len(item.names) == 1 and item.names[0] in self._variables]
+
+    def _statement(self, statement: plpgsql.Statement) -> Steps:
+        if isinstance(statement, plpgsql.Block):
+            yield from self.block(statement)
+        elif isinstance(statement, plpgsql.Run):
+            yield from self._run(statement.parsed, discards=statement.discards)
+        elif isinstance(statement, plpgsql.Execute):
+            yield from self._execute(statement)
+        elif isinstance(statement, plpgsql.If):
+            yield from self._if(statement)
+        elif isinstance(statement, plpgsql.Raise):
+            yield from self._raise(statement)
+        elif isinstance(statement, plpgsql.Reraise):
+            self._located = self._caught  # it keeps the CONTEXT of the statement that failed
+            raise self._caught or SqlError(
+                "0Z002", "RAISE without parameters cannot be used outside an exception handler"
+            )
+
+    def _run(self, parsed: Parsed, *, discards: bool = False, dynamic: bool = False) -> Steps:
+        """Run one SQL statement. A `dynamic` one comes from EXECUTE: it sees no variables and does not set FOUND."""
+        client = self._client
+        node = parsed.statement if dynamic else self._with_variables(parsed.statement)
+        if isinstance(node, _REFUSED):
+            raise unsupported(f"{parsed.source.split(maxsplit=1)[0].upper()} in DO")
+        try:
+            if isinstance(node, syntax_commands.Lock):  # it takes its turns itself
+                self._keep_restorers()
+                yield from self._command(client, node, parsed.source)
+                return
+            if not isinstance(node, PLANNABLE):
+                yield from self._settle(partial(self._command, client, node, parsed.source))
+                return
+            planned, _, found = yield from self._settle(partial(self._first_row, node, takes_rows=discards))
+            if not dynamic:
+                self._variables["found"] = _boolean(found)
+            if discards or not planned.columns:
+                return
+        except SqlError as error:
+            if error.position is None:
+                error.context = "\n".join(filter(None, (error.context, f'SQL statement "{parsed.source}"')))
+            raise
+        hint = "If you want to discard the results of a SELECT, use PERFORM instead."
+        reads = planned.tag == "SELECT"
+        raise SqlError("42601", "query has no destination for result data", hint=hint if reads else None)
+
+    def _first_row(
+        self, node: Statement, *, takes_rows: bool
+    ) -> Generator[Signal, None, tuple[PlannedStatement, Any, bool]]:
+        """Plan a statement and run it to its end; one with a result is run only if the caller `takes_rows`.
+
+        Returns the plan, the first row or None, and whether any row was returned or written.
+        """
+        client = self._client
+        planned = client.gateway.plan_inner(client.context, node, NO_ARGUMENTS)
+        if planned.columns and not takes_rows:
+            return planned, None, False
+        first, state = None, client.runner.start(planned, ())
+        for batch in planned.steps(state):
+            if isinstance(batch, list):
+                if first is None and batch:
+                    first = batch[0]
+                yield TICK
+            else:
+                yield batch
+        return planned, first, first is not None or state.processed > 0
+
+    def _value(self, query: Parsed) -> Generator[Signal, None, tuple[Any, int]]:
+        """The value that an expression has, and its type."""
+        node = self._with_variables(query.statement)
+        planned, row, _ = yield from self._settle(partial(self._first_row, node, takes_rows=True))
+        if len(planned.columns) != 1:
+            raise SqlError("42601", f"query returned {len(planned.columns)} columns")
+        return (None if row is None else row[0]), planned.columns[0].type
+
+    def _if(self, statement: plpgsql.If) -> Steps:
+        for condition, statements in statement.branches:
+            value, kind = yield from self._value(condition)
+            if kind != oids.BOOL:
+                raise unsupported("a condition in DO that is not boolean")
+            if value:
+                yield from self.statements(statements)
+                return
+        yield from self.statements(statement.otherwise)
+
+    def _execute(self, statement: plpgsql.Execute) -> Steps:
+        client = self._client
+        value, kind = yield from self._value(statement.text)
+        if value is None:
+            raise SqlError("22004", "query string argument of EXECUTE is null")
+        for parsed in client.gateway.parse(output_text(value, kind, client.context)):
+            yield from self._run(parsed, discards=True, dynamic=True)
+
+    def _raise(self, statement: plpgsql.Raise) -> Steps:
+        client = self._client
+        pieces = statement.message.replace("%%", "\0").split("%")
+        message = pieces[0]
+        for argument, piece in zip(statement.arguments, pieces[1:], strict=True):
+            value, kind = yield from self._value(argument)
+            message += ("<NULL>" if value is None else output_text(value, kind, client.context)) + piece
+        message = message.replace("\0", "%")
+        if statement.severity == "ERROR":
+            raise SqlError("P0001", message)
+        sqlstate = "01000" if statement.severity == "WARNING" else "00000"
+        client.context.send(SqlError(sqlstate, message, context=_where(statement), severity=statement.severity))
+
+
+def _boolean(value: bool) -> syntax.Expression:
+    return syntax.Constant(kind="boolean", value="true" if value else "false")
+
+
+def _text(value: str) -> syntax.Expression:
+    return syntax.Cast(syntax.Constant(kind="string", value=value), syntax.TypeName(["pg_catalog", "text"]))
+
+
+def _put_back(prepared: dict[str, PreparedStatement], before: dict[str, PreparedStatement]) -> None:
+    prepared.clear()
+    prepared.update(before)
+
+
+def _handler(block: plpgsql.Block, error: SqlError) -> plpgsql.Handler | None:
+    """The first that names the error, its class (…000), or OTHERS."""
+    code = error.sqlstate
+    if code.startswith(_NEVER_CAUGHT):
+        return None
+    for handler in block.handlers:
+        if handler.sqlstates is None:
+            if code != _QUERY_CANCELED:
+                return handler
+        elif code in handler.sqlstates or f"{code[:2]}000" in handler.sqlstates:
+            return handler
+    return None
+
+
+def _where(statement: plpgsql.Statement) -> str:
+    kinds = {"Run": "SQL statement", "Raise": "RAISE", "Reraise": "RAISE", "Execute": "EXECUTE", "If": "IF"}
+    kind = kinds.get(type(statement).__name__, "statement block")
+    if isinstance(statement, plpgsql.Run) and statement.discards:
+        kind = "PERFORM"
+    return f"PL/pgSQL function inline_code_block line {statement.line} at {kind}"

@@ -1,0 +1,110 @@
+"""EXPLAIN: the physical plan in PostgreSQL's words.
+
+    EXPLAIN (ANALYZE, VERBOSE, COSTS, TIMING, SUMMARY, BUFFERS, SETTINGS, WAL, GENERIC_PLAN, FORMAT TEXT | JSON | YAML | XML)
+
+With ANALYZE the statement runs (and what it writes is written), compiled so that every node counts its rows and takes its time
+(`frontend.sql.executor.instrumentation`). `explain_plans` makes the tree, `explain_formats` writes it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from time import perf_counter
+from typing import TYPE_CHECKING, Any
+
+from frontend.errors import unsupported
+from frontend.gateway.plan_cache import PLANNABLE
+from frontend.offload.offloadable import carried
+from frontend.offload.tasks import TICK, Signal
+from frontend.session.state import as_of
+from frontend.settings.settings import definitions
+from frontend.sql.compiler.plan import compile_plan
+from frontend.sql.explain.formats import FORMATS, Options, for_programs, render
+from frontend.sql.explain.plans import PlanDescriber
+from frontend.sql.parser import syntax
+from frontend.sql.plan import logical
+from frontend.types import oids
+
+if TYPE_CHECKING:
+    from frontend.gateway.plan_cache import Arguments
+    from frontend.session.state.client import Client
+    from frontend.sql.executor.state import ExecutionState
+    from frontend.sql.parser import syntax_commands
+
+_SETTINGS = ("hash_mem_multiplier", "search_path", "work_mem")
+"""Those that plans or their runs depend on."""
+
+
+def explain_columns(node: syntax_commands.Explain) -> tuple[logical.Column, ...]:
+    """The one column of the result."""
+    kind = oids.JSON if Options(node).format == "json" else oids.TEXT
+    return (logical.Column(id=1, name="QUERY PLAN", type=kind),)
+
+
+def explain_statement(
+    client: Client, node: syntax_commands.Explain, arguments: Arguments
+) -> Generator[Signal, None, list[tuple[Any, ...]]]:
+    """Plan, and with ANALYZE run, the statement; the rows of EXPLAIN."""
+    options = Options(node)
+    statement = node.statement
+    if isinstance(statement, syntax.AsOfQuery):
+        yield from as_of.begin(client.context, statement.as_of)
+        statement = statement.query
+    if not isinstance(statement, PLANNABLE):
+        kind = {"Execute": "EXECUTE", "DeclareCursor": "DECLARE", "CreateTable": "CREATE TABLE AS"}
+        raise unsupported(f"EXPLAIN {kind.get(type(statement).__name__, 'of this statement')}")
+    client.block.current()
+    rows: list[tuple[Any, ...]] = yield from carried(client, _explain(client, statement, options, arguments))
+    return rows
+
+
+def _explain(
+    client: Client, statement: syntax.Statement, options: Options, arguments: Arguments
+) -> Generator[Signal, None, list[tuple[Any, ...]]]:
+    started = perf_counter()
+    if options.generic_plan:
+        planned = client.gateway.plan_node(client.context, statement, arguments.types)
+    else:
+        planned = client.gateway.plan_inner(client.context, statement, arguments)
+    planning = perf_counter() - started
+    planned.check_rights()
+    compiled = planned.compiled
+    if planned.choose is not None and not options.generic_plan:
+        compiled = planned.choose(client.runner.execution(arguments.values))
+    state: ExecutionState | None = None
+    started = perf_counter()
+    written = 0, 0
+    if options.analyze:
+        compiled = compile_plan(compiled.statement, instrument=True)
+        state = client.runner.start(planned, arguments.values)
+        transaction = state.transaction
+        written = len(transaction.writes), transaction.bytes
+        started = perf_counter()
+        for batch in compiled.run(state):
+            yield batch if not isinstance(batch, list) else TICK
+        written = len(transaction.writes) - written[0], transaction.bytes - written[1]
+    execution = perf_counter() - started
+    described = PlanDescriber(
+        compiled,
+        client.block.catalog,
+        client.gateway.statistics,
+        context=client.context,
+        is_verbose=options.verbose,
+        state=state,
+    ).root
+    if options.wal:
+        described["WAL Records"], described["WAL Bytes"] = written
+    document: dict[str, Any] = {"Plan": described}
+    if options.settings:
+        changed = {name: client.settings.get(name) for name in _SETTINGS}
+        document["Settings"] = {name: value for name, value in changed.items() if value != definitions()[name].default}
+    if options.summary:
+        document["Planning Time"] = round(planning * 1000, 3)
+    if options.analyze:
+        document["Triggers"] = []
+        if options.summary:
+            document["Execution Time"] = round(execution * 1000, 3)
+    write = FORMATS.get(options.format)
+    if write is not None:
+        return [(write({**document, "Plan": for_programs(described, options)}),)]
+    return [(line,) for line in render(document, options)]

@@ -1,0 +1,213 @@
+"""BEGIN, COMMIT, ROLLBACK and savepoints as statements: when PostgreSQL allows them, what it says. What they do: `state/transaction_block.py`."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from typing import TYPE_CHECKING
+
+from frontend.errors import SqlError, unsupported
+from frontend.offload.tasks import TICK, Signal
+from frontend.session.state import as_of
+from frontend.sql.parser import syntax, syntax_commands
+from frontend.wire.codec import messages
+from storage.catalog.objects import Table
+
+if TYPE_CHECKING:
+    from frontend.session.state.client import Client
+
+_BEGIN_TAG = messages.command_complete("BEGIN")
+_START_TAG = messages.command_complete("START TRANSACTION")
+_COMMIT_TAG = messages.command_complete("COMMIT")
+_ROLLBACK_TAG = messages.command_complete("ROLLBACK")
+
+
+def require_alone(client: Client, what: str) -> None:
+    """25001 for commands that cannot be undone with the rest of a transaction."""
+    if client.block.in_block or client.block.implicit_several:
+        raise SqlError("25001", f"{what} cannot run inside a transaction block")
+    if client.block.in_do:
+        raise SqlError("25001", f"{what} cannot be executed from a function")
+
+
+def warn_outside_block(client: Client, what: str) -> None:
+    """The warning for what has no lasting effect, because the transaction is only this statement."""
+    if not client.block.has_several:
+        client.context.send(SqlError("25P01", f"{what} can only be used in transaction blocks", severity="WARNING"))
+
+
+def run_hot(client: Client, node: syntax_commands.Transaction, prefix: bytes = b"") -> bytes | None:
+    """BEGIN, COMMIT and ROLLBACK as most programs write them, without a task. What is to be sent now: `prefix` and the CommandComplete, or
+    b"", if they follow when the event is durable; None where there is more to it, and nothing is done.
+    """
+    kind, block = node.kind, client.block
+    if kind in ("begin", "start"):
+        if block.status != "I" or block.transaction is not None:
+            return None
+        modes = node.modes
+        if modes is not None and modes.as_of is not None:
+            return None
+        block.begin(mode_settings(modes))
+        client.limits.idle()
+        return prefix + (_BEGIN_TAG if kind == "begin" else _START_TAG)
+    if node.chain or block.status == "I":
+        return None
+    if kind == "rollback":
+        block.rollback()
+        return prefix + _ROLLBACK_TAG
+    if kind != "commit" or block.status == "E" or block.deferred:
+        return None
+    replies = client.replies
+    replies.prefix = prefix
+    replies.reply = prefix + _COMMIT_TAG
+    block.is_committing = True
+    if block.commit(client.connection.suspend, replies.decided):
+        replies.prefix = b""
+        return replies.reply
+    return b""
+
+
+def read_in_past(client: Client, modes: syntax_commands.TransactionModes | None) -> Generator[Signal, None, None]:
+    """What AS OF in BEGIN and SET TRANSACTION does: the whole block reads at that moment, and READ ONLY."""
+    if modes is None or modes.as_of is None:
+        return
+    if modes.read_only is False:
+        raise SqlError("0A000", "a transaction AS OF cannot be READ WRITE", position=modes.as_of.position or None)
+    yield from as_of.begin(client.context, modes.as_of)
+
+
+def mode_settings(modes: syntax_commands.TransactionModes | None) -> list[tuple[str, str]]:
+    """(parameter, value) of each mode that a statement names."""
+    settings: list[tuple[str, str]] = []
+    if modes is None:
+        return settings
+    if modes.isolation is not None:
+        settings.append(("transaction_isolation", modes.isolation))
+    if modes.read_only is not None:
+        settings.append(("transaction_read_only", "on" if modes.read_only else "off"))
+    if modes.deferrable is not None:
+        settings.append(("transaction_deferrable", "on" if modes.deferrable else "off"))
+    return settings
+
+
+def run(client: Client, node: syntax_commands.Transaction) -> Generator[Signal, None, str]:
+    """Any transaction statement; returns the command tag."""
+    kind = node.kind
+    if kind in ("begin", "start"):
+        return (yield from _begin_again(client, node))
+    if kind == "commit":
+        return (yield from _commit(client, node))
+    if kind == "rollback":
+        return _rollback(client, node)
+    if kind in ("prepare transaction", "commit prepared", "rollback prepared"):
+        raise unsupported(kind.upper())
+    _require_block(client, node)
+    name = node.name or ""
+    if kind == "savepoint":
+        client.block.savepoint(name)
+        return "SAVEPOINT"
+    if kind == "release":
+        client.portals.savepoint_released(client.block.release(name))
+        return "RELEASE"
+    for _ in client.block.prepare_rollback_to(name):
+        yield TICK
+    client.portals.rolled_back_to(client.block.rollback_to(name))
+    return "ROLLBACK"
+
+
+def _begin_again(client: Client, node: syntax_commands.Transaction) -> Generator[Signal, None, str]:
+    tag = "BEGIN" if node.kind == "begin" else "START TRANSACTION"
+    if client.block.in_block:
+        client.context.send(SqlError("25001", "there is already a transaction in progress", severity="WARNING"))
+    else:
+        # After other statements of one Query message they become part of the block.
+        client.block.begin(mode_settings(node.modes))
+        try:
+            yield from read_in_past(client, node.modes)
+        except SqlError:
+            client.block.rollback()  # the block has not begun
+            raise
+    return tag
+
+
+def _commit(client: Client, node: syntax_commands.Transaction) -> Generator[Signal, None, str]:
+    modes = _chained_modes(client) if node.chain else None
+    if node.chain and not client.block.in_block:
+        raise SqlError("25P01", "COMMIT AND CHAIN can only be used in transaction blocks")
+    if client.block.status == "E":
+        client.block.rollback()
+        tag = "ROLLBACK"
+    else:
+        if not client.block.in_block:
+            client.context.send(SqlError("25P01", "there is no transaction in progress", severity="WARNING"))
+        client.block.is_committing = True
+        yield from client.turns.commit()
+        client.block.is_committing = False  # outside of a block, COMMIT keeps the Block for what comes
+        tag = "COMMIT"
+    client.block.has_ended = True
+    if modes is not None:
+        client.block.has_ended = False
+        client.block.begin(mode_settings(modes))
+    return tag
+
+
+def _rollback(client: Client, node: syntax_commands.Transaction) -> str:
+    modes = _chained_modes(client) if node.chain else None
+    if not client.block.in_block:
+        if node.chain:
+            raise SqlError("25P01", "ROLLBACK AND CHAIN can only be used in transaction blocks")
+        client.context.send(SqlError("25P01", "there is no transaction in progress", severity="WARNING"))
+    client.block.rollback()
+    client.block.has_ended = True
+    if modes is not None:
+        client.block.has_ended = False
+        client.block.begin(mode_settings(modes))
+    return "ROLLBACK"
+
+
+def _chained_modes(client: Client) -> syntax_commands.TransactionModes:
+    settings = client.settings
+    return syntax_commands.TransactionModes(
+        isolation=settings.get("transaction_isolation"),
+        read_only=settings.get("transaction_read_only") == "on",
+        deferrable=settings.get("transaction_deferrable") == "on",
+    )
+
+
+def _require_block(client: Client, node: syntax_commands.Transaction) -> None:
+    if client.block.in_block:
+        return
+    what = {"savepoint": "SAVEPOINT", "release": "RELEASE SAVEPOINT", "rollback to": "ROLLBACK TO SAVEPOINT"}[node.kind]
+    raise SqlError("25P01", f"{what} can only be used in transaction blocks")
+
+
+def set_constraints(client: Client, node: syntax_commands.SetConstraints) -> Generator[Signal, None, None]:
+    """SET CONSTRAINTS: from now on in this transaction; IMMEDIATE checks what was deferred so far."""
+    warn_outside_block(client, "SET CONSTRAINTS")
+    said: dict[int | None, bool] = {None: node.deferred}
+    if node.constraints:
+        named = [oid for name in node.constraints for oid in _constraint_oids(client, name, node.deferred)]
+        said = dict.fromkeys(named, node.deferred)
+    if client.block.has_several:
+        for _ in client.block.defer_constraints(said):
+            yield TICK
+
+
+def _constraint_oids(client: Client, name: syntax.RelationName, deferred: bool) -> list[int]:
+    """The constraints of this name: of several tables, but of one schema, the first in the search path that has one."""
+    catalog = client.block.catalog
+    for place in (name.schema,) if name.schema is not None else client.context.search_path:
+        schema = catalog.schema(place)
+        if schema is None and name.schema is not None:
+            raise SqlError("3F000", f'schema "{name.schema}" does not exist')
+        found = [
+            constraint
+            for item in catalog.objects.values()
+            if isinstance(item, Table) and schema is not None and item.schema == schema.oid
+            for constraint in item.constraints
+            if constraint.name == name.name
+        ]
+        if deferred and not all(constraint.deferrable for constraint in found):
+            raise SqlError("42809", f'constraint "{name.name}" is not deferrable')
+        if found:
+            return [constraint.oid for constraint in found]
+    raise SqlError("42704", f'constraint "{name.name}" does not exist')

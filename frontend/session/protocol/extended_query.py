@@ -1,0 +1,164 @@
+"""Execute of a portal that is more than one bounded statement with a plan at hand, as a task: its next rows, or a command."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator
+from functools import partial
+
+from frontend.errors import SqlError
+from frontend.gateway.plan_cache import Arguments, PlannedStatement
+from frontend.offload.interruptible import Work
+from frontend.offload.offloadable import carried
+from frontend.offload.tasks import Signal
+from frontend.session.commands import dispatch
+from frontend.session.commands.results import stream
+from frontend.session.protocol import simple_query
+from frontend.session.state.client import Client
+from frontend.session.state.portals import PIECE_ROWS, Portal
+from frontend.session.state.prepared import LONG, PreparedStatement, in_failed_transaction
+from frontend.session.state.replies import command_complete
+from frontend.sql.executor.spilling import SpilledRows
+from frontend.sql.parser import syntax, syntax_commands
+from frontend.sql.parser.syntax_commands import ends_failure
+from frontend.wire.codec import messages
+
+
+def run(client: Client, portal: Portal, row_count_max: int) -> Generator[Signal, None, None]:
+    """Execute, as a task.
+
+    Args:
+        row_count_max: how many rows the client wants now; 0: all.
+    """
+    connection, replies = client.connection, client.replies
+    prepared = portal.prepared
+    node = prepared.node if prepared is not None else None
+    if node is None and portal.planned is None:
+        connection.send(messages.EMPTY_QUERY_RESPONSE)
+        return
+    planned = portal.planned
+    if portal.failed or (portal.finished and not (planned.returns_rows if planned is not None else portal.tag)):
+        raise SqlError("55000", f'portal "{portal.name}" cannot be run')
+    if node is not None and client.block.status == "E" and not ends_failure(node):
+        raise in_failed_transaction()
+    simple_query.begin_statement(client)
+    if planned is None:
+        assert node is not None
+        assert prepared is not None
+        if not portal.tag and not (yield from _run_command(client, portal, node, prepared)):
+            return
+    elif portal.state is None and not portal.finished:
+        scope = client.context.scope()
+        if not row_count_max:
+            yield from _complete(client, partial(_run_whole, client, portal, scope))
+            return
+        if planned.writes:
+            yield from client.turns.settle(lambda: _gather(client, portal, scope))
+        else:
+            client.block.next_statement()
+            client.portals.start(portal, in_pieces=True)
+    count = 0
+    while not portal.finished:
+        wanted = min(row_count_max - count, PIECE_ROWS) if row_count_max else PIECE_ROWS
+        if portal.has_rows or not portal.exhausted:
+            rows = yield from portal.take_ready(wanted)
+            count += len(rows)
+            if rows and (planned is None or planned.returns_rows):
+                owner = planned if planned is not None else (client.context.catalog.version, *portal.columns)
+                yield from replies.send_rows(replies.encoder(portal.columns, portal.formats, owner), rows)
+        if row_count_max and count >= row_count_max:
+            connection.send(messages.PORTAL_SUSPENDED)
+            return
+        if portal.exhausted and not portal.has_rows:
+            portal.finished = True
+    portal.place += count
+    if planned is None:
+        tag = messages.command_complete(_counted(portal.tag, count))
+    elif planned.returns_rows or portal.state is None:
+        tag = command_complete(planned.tag, count)
+    else:
+        tag = command_complete(planned.tag, portal.state.processed)
+    _tell(client, tag)
+
+
+def _gather(client: Client, portal: Portal, scope: int) -> Generator[Signal, None, None]:
+    portal.planned = _plan_of(client, portal, scope)
+    yield from client.portals.gather(portal)
+
+
+def _plan_of(client: Client, portal: Portal, scope: int) -> PlannedStatement:
+    """The plan is of the schema at Bind, unless that has changed since the statement ran first, in this scope."""
+    assert portal.planned is not None
+    if portal.prepared is not None and client.context.scope() != scope:
+        return client.statements.plan(portal.prepared) or portal.planned
+    return portal.planned
+
+
+def _run_whole(client: Client, portal: Portal, scope: int) -> Generator[Signal, None, bytes]:
+    """From the first row to the last in one Execute, which may go on in a copy of the node."""
+    portal.exhausted = portal.finished = True
+    prepared = portal.prepared
+    client.block.current()
+
+    def work() -> Work:
+        run = stream(client, _plan_of(client, portal, scope), portal.parameters, portal.formats, describes=False)
+        return carried(client, run, at_once=prepared is not None and prepared.node is LONG)
+
+    try:
+        reply: bytes = yield from client.turns.settle(work)
+    except Exception:
+        portal.failed = True
+        raise
+    return reply
+
+
+def _run_command(
+    client: Client, portal: Portal, node: syntax.Statement, prepared: PreparedStatement
+) -> Generator[Signal, None, bool]:
+    """Run a command; whether it has left rows in the portal, to be handed out. If not, all is told."""
+    if isinstance(node, syntax_commands.Copy):
+        tag = yield from dispatch.run_copy(client, node)
+        portal.finished = True
+        _tell(client, tag)
+        return False
+    arguments = Arguments(portal.parameters, prepared.parameters)
+    is_alone = client.block.transaction is None and not client.block.in_block
+    result = yield from dispatch.run_settled(client, node, prepared.sql, arguments)
+    if result.columns is not None:
+        portal.rows = result.rows if isinstance(result.rows, SpilledRows) else list(result.rows)
+        portal.exhausted = True
+        portal.tag = result.tag
+        return True
+    portal.finished = True
+    _tell(client, messages.command_complete(result.tag))
+    if is_alone and client.replies.untold:
+        client.replies.repeat = partial(_repeat_command, client, node, prepared.sql, arguments)
+    return False
+
+
+def _repeat_command(client: Client, node: syntax.Statement, sql: str, arguments: Arguments) -> Work:
+    result = yield from dispatch.run_settled(client, node, sql, arguments)
+    return messages.command_complete(result.tag)
+
+
+def _complete(client: Client, run: Callable[[], Work]) -> Generator[Signal, None, None]:
+    """Run a statement, and tell what is left of its answer. If it was the first one since Sync, it can run again as long as nothing is told."""
+    is_alone = client.block.transaction is None and not client.block.in_block
+    _tell(client, (yield from run()))
+    transaction = client.block.transaction
+    if is_alone and client.replies.untold and transaction is not None and not transaction.told:
+        client.replies.repeat = run
+
+
+def _tell(client: Client, reply: bytes) -> None:
+    """The end of an extended statement: held back where Sync has yet to commit what it did."""
+    transaction = client.block.transaction
+    if not client.block.in_block and transaction is not None and transaction.must_propose:
+        client.replies.untold = reply
+    else:
+        client.connection.send(reply)
+
+
+def _counted(tag: str, count: int) -> str:
+    """A command's tag with the number of rows that one Execute has handed out, where the tag has a number."""
+    words, _, number = tag.rpartition(" ")
+    return f"{words} {count}" if number.isdigit() else tag

@@ -1,0 +1,244 @@
+"""Replication connections: what a client gets that connects with `replication=database`.
+
+    CREATE_REPLICATION_SLOT, IDENTIFY_SYSTEM …  ──▶ a row        (`frontend.stream.replication_commands`, `frontend.stream.slots`)
+    START_REPLICATION ──▶ CopyBoth: `Sender` streams what is committed, and hears how far the client is
+    anything else is SQL, by simple query
+
+Such a connection begins with the role's attribute REPLICATION. What it follows the role must be able to SELECT, too.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NoReturn
+
+from frontend.access.memberships import is_superuser
+from frontend.errors import SqlError
+from frontend.evaluation.system_information import Steps
+from frontend.session.protocol.handlers import Session
+from frontend.session.state import as_of
+from frontend.session.state.clock import postgres_now
+from frontend.session.state.prepared import in_failed_transaction
+from frontend.session.state.walsender import Sender
+from frontend.sql.executor.values import waiting
+from frontend.sql.parser import syntax_commands
+from frontend.stream import replication_commands
+from frontend.stream.cursors import format_lsn
+from frontend.stream.output_options import PLUGIN, output_of
+from frontend.stream.slots import other_timeline, snapshot_name
+from frontend.types import oids
+from frontend.wire.codec import messages
+from frontend.wire.codec.row_encoder import compile_row_encoder
+from storage.catalog.objects import Role
+
+if TYPE_CHECKING:
+    from frontend.access.memberships import LoggedIn
+    from frontend.gateway.node_state import Gateway
+    from frontend.wire.session_contract import Connection
+    from journal.event import Verdict
+
+_QUERY = ord("Q")
+
+
+def require_replication(role: Role, catalog_role_is_superuser: bool) -> None:
+    """FATAL 42501 for roles that may not."""
+    if not (role.replication or catalog_role_is_superuser):
+        raise SqlError(
+            "42501",
+            "permission denied to start WAL sender",
+            detail="Only roles with the REPLICATION attribute may start a WAL sender process.",
+            severity="FATAL",
+        )
+
+
+class ReplicationSession(Session):
+    """See the module's text, and `frontend.wire.session_contract.Session`."""
+
+    def __init__(self, connection: Connection, gateway: Gateway, who: LoggedIn) -> None:
+        record = gateway.view.catalogs.first.objects[who.role]
+        assert isinstance(record, Role)  # it has logged in
+        require_replication(record, is_superuser(gateway.view.catalogs.first, who.role))
+        if gateway.stream is None:
+            raise SqlError("0A000", "nothing can be followed at this node", severity="FATAL")
+        super().__init__(connection, gateway, who)
+
+    def wants_snapshot(self, kind: int, body: bytes) -> bool:
+        """Commands of replication read slots, and positions."""
+        if kind == _QUERY and replication_commands.is_command(body[:-1].decode(errors="replace")):
+            return self.block.transaction is None
+        return super().wants_snapshot(kind, body)
+
+    # ── commands ───────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def query(self, sql: str) -> None:
+        """A command of replication, or SQL."""
+        if not replication_commands.is_command(sql):
+            if self.connection.startup.replication != "database" and not self._only_shows(sql):
+                raise SqlError("0A000", "cannot execute SQL commands in WAL sender for physical replication")
+            super().query(sql)
+            return
+        if self.timer is not None:
+            self.timer.begin()
+        self.current_sql = sql
+        self.state_changed_us = postgres_now()
+        self.tasks.deadline = 0.0  # statement_timeout is for SQL
+        self.tasks.start(waiting(self._run(sql)))
+
+    def _only_shows(self, sql: str) -> bool:
+        return all(isinstance(each.statement, syntax_commands.Show) for each in self.gateway.parse(sql))
+
+    def _run(self, sql: str) -> Steps[None]:
+        if self.block.status == "E":
+            raise in_failed_transaction()
+        command = replication_commands.read_command(sql)
+        if isinstance(command, replication_commands.IdentifySystem):
+            yield from self._identify()
+        elif isinstance(command, replication_commands.ReadSlot):
+            self._read_slot(command)
+        elif isinstance(command, replication_commands.DropSlot):
+            yield from self.slots.drop(command.name, waits=command.wait)
+            self.connection.send(messages.command_complete("DROP_REPLICATION_SLOT"))
+        elif self.connection.startup.replication != "database":
+            raise SqlError("55000", "logical decoding requires a database connection")
+        elif isinstance(command, replication_commands.CreateSlot):
+            yield from self._create(command)
+        else:
+            yield from self._start(command)
+
+    def _answer_row(self, names: tuple[str, ...], types: tuple[int, ...], row: tuple[object, ...], tag: str) -> None:
+        columns = [
+            messages.Column(name, 0, 0, oid, 8 if oid == oids.INT8 else -1, -1, 0)
+            for name, oid in zip(names, types, strict=True)
+        ]
+        encode = compile_row_encoder([(oid, 0, None) for oid in types])
+        self.connection.send(messages.row_description(columns) + encode([row]) + messages.command_complete(tag))
+
+    def _identify(self) -> Steps[None]:
+        database = self.connection.startup.database if self.connection.startup.replication == "database" else None
+        end = yield from self.slots.end()
+        row = (str(self.gateway.system_identifier), self.gateway.timelines.number, format_lsn(end), database)
+        names = ("systemid", "timeline", "xlogpos", "dbname")
+        self._answer_row(names, (oids.TEXT, oids.INT8, oids.TEXT, oids.TEXT), row, "IDENTIFY_SYSTEM")
+
+    def _read_slot(self, command: replication_commands.ReadSlot) -> None:
+        if self.gateway.slots.find(command.name) is not None:
+            raise SqlError("0A000", "cannot use READ_REPLICATION_SLOT with a logical replication slot")
+        names, types = ("slot_type", "restart_lsn", "restart_tli"), (oids.TEXT, oids.TEXT, oids.INT8)
+        self._answer_row(names, types, (None, None, None), "READ_REPLICATION_SLOT")
+
+    def _create(self, command: replication_commands.CreateSlot) -> Steps[None]:
+        self.gateway.slots.require_new(command.name)
+        refusal = self._snapshot_refusal(command.snapshot)
+        if refusal:
+            raise SqlError("XX000", f"CREATE_REPLICATION_SLOT ... (SNAPSHOT '{command.snapshot}') must {refusal}")
+        point = yield from self.slots.create(command.name, command.plugin, temporary=command.temporary)
+        if command.snapshot == "use":
+            as_of.enter(self.context, point.snapshot, is_past=False)
+        exported = snapshot_name(point.position) if command.snapshot == "export" else None
+        names = ("slot_name", "consistent_point", "snapshot_name", "output_plugin")
+        row = (command.name, format_lsn(point.lsn), exported, PLUGIN)
+        self._answer_row(names, (oids.TEXT,) * 4, row, "CREATE_REPLICATION_SLOT")
+
+    def _snapshot_refusal(self, use: replication_commands.SnapshotUse) -> str:
+        """Why the slot's snapshot cannot be exported, or used in the running transaction."""
+        block, settings = self.block, self.settings
+        if use == "export":
+            return "not be called inside a transaction" if block.in_block else ""
+        if use == "nothing":
+            return ""
+        if not block.in_block:
+            return "be called inside a transaction"
+        if settings.get("transaction_isolation") != "repeatable read":
+            return "be called in REPEATABLE READ isolation mode transaction"
+        if settings.get("transaction_read_only") != "on":
+            return "be called in a read-only transaction"
+        if block.transaction is not None:
+            return "be called before any query"
+        return "not be called in a subtransaction" if block.savepoints else ""
+
+    # ── streaming ──────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _start(self, command: replication_commands.StartReplication) -> Steps[None]:
+        if self.block.in_block:
+            raise SqlError("25001", "START_REPLICATION cannot run inside a transaction block")
+        self.gateway.slots.require_free(self.gateway.slots.require(command.name), self.slots.process_id)
+        output = output_of(command.options, command.name)
+        start_lsn, timelines = self.slots.on_timeline(command.lsn), self.gateway.timelines
+        # PostgreSQL waits for a future LSN. After a restore it more likely comes from another restore of the backup.
+        if timelines.branches and start_lsn > (yield from self.slots.end()):
+            raise other_timeline(command.lsn, timelines)
+        slot = yield from self.slots.hold(command.name)
+        self.connection.send(messages.message(b"W", b"\0\0\0"))
+        self.connection.begin_copy_in()
+        self.sender = Sender(self.slots, self.settings, slot, max(start_lsn, slot.confirmed_lsn), output)
+
+    def copy_data(self, data: bytes) -> None:
+        """What the client says while it is sent to."""
+        if self.sender is not None:
+            self.sender.hear(data)
+        else:
+            super().copy_data(data)
+
+    def copy_done(self) -> None:
+        """The client has enough: the slot stays, and the connection takes commands again."""
+        sender, self.sender = self.sender, None
+        if sender is None:
+            super().copy_done()
+            return
+        self.connection.suspend()
+        sender.stop()
+
+        def released(result: SqlError | Verdict) -> None:
+            copied, started = messages.command_complete("COPY 0"), messages.command_complete("START_REPLICATION")
+            self.connection.send(messages.COPY_DONE + copied + started)
+            self.connection.resume()
+
+        sender.release(released)
+
+    def copy_fail(self, message: str) -> None:
+        """To who streams the same as CopyDone, as in PostgreSQL."""
+        if self.sender is None:
+            super().copy_fail(message)
+        else:
+            self.copy_done()
+
+    def failed(self, error: SqlError) -> None:
+        """Streaming ends with an error, too."""
+        self._end_sender()
+        super().failed(error)
+
+    def pause_writing(self) -> None:
+        """The client does not read."""
+        if self.sender is not None:
+            self.sender.pause()
+        super().pause_writing()
+
+    def resume_writing(self) -> None:
+        """The client reads again."""
+        if self.sender is not None:
+            self.sender.go_on()
+        super().resume_writing()
+
+    def connection_lost(self) -> None:
+        """The client has gone: somebody else may stream from its slot at once."""
+        self._end_sender()
+        super().connection_lost()
+
+    def _end_sender(self) -> None:
+        sender, self.sender = self.sender, None
+        if sender is not None:
+            sender.stop()
+            sender.release(lambda result: None)
+
+    # ── what there is not ──────────────────────────────────────────────────────────────────────────────────────────
+
+    def parse(self, name: str, sql: str, parameter_types: object) -> NoReturn:
+        """Refused, as in PostgreSQL."""
+        raise SqlError("08P01", "extended query protocol not supported in a replication connection")
+
+    def bind(self, *arguments: object) -> NoReturn:
+        """Refused, as in PostgreSQL."""
+        raise SqlError("08P01", "extended query protocol not supported in a replication connection")
+
+    def run_segment(self, body: bytes, described: bool, *, permitted: bool) -> bytes | None:
+        """Refused, as in PostgreSQL."""
+        raise SqlError("08P01", "extended query protocol not supported in a replication connection")

@@ -1,0 +1,32 @@
+"""From an authenticated connection to its session."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from frontend.errors import SqlError
+from frontend.session.commands.audit import note_login
+from frontend.session.protocol.handlers import Session
+from frontend.session.protocol.replication import ReplicationSession
+from frontend.session.state import identity
+from frontend.session.state.client import clients_of
+
+if TYPE_CHECKING:
+    from frontend.gateway.node_state import Gateway
+    from frontend.wire import session_contract
+    from frontend.wire.session_contract import Connection
+
+
+def open_session(gateway: Gateway, connection: Connection) -> session_contract.Session:
+    """The session of a connection that has authenticated; FATAL SqlError for an unknown role or database."""
+    startup = connection.startup
+    try:
+        who = identity.require_login(gateway.view.catalogs, startup, [client.who for client in clients_of(gateway)])
+    except SqlError as error:
+        note_login(startup, error)
+        raise
+    if gateway.draining:
+        raise SqlError("57P03", "the database system is shutting down", severity="FATAL")
+    opened = ReplicationSession if startup.replication else Session
+    note_login(startup)
+    return opened(connection, gateway, who)

@@ -1,0 +1,458 @@
+"""The session's side of expression evaluation: what `Context` promises, from the session's own state.
+
+Derived settings (time zone, date style, search path) are computed once per change of the settings. Time is lazy: a
+statement that never asks for now() never reads the clock.
+"""
+
+from __future__ import annotations
+
+import random
+from contextlib import contextmanager
+from typing import TYPE_CHECKING
+
+from frontend.access.audit import note
+from frontend.access.memberships import is_superuser
+from frontend.access.privileges import Principal, denied
+from frontend.errors import SqlError
+from frontend.session.state import identity
+from frontend.session.state.clock import postgres_now
+from frontend.session.state.notices import Notices
+from frontend.session.state.transaction_block import MODES
+from frontend.settings.privileges import require_examinable, require_settable
+from frontend.settings.settings import TOKENS_VALID_FROM, split_identifiers
+from frontend.sql.system_catalog.registry import SYSTEM_SCHEMAS
+from frontend.wire.codec import messages
+from storage.catalog.objects import Role, is_temporary
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+    from frontend.evaluation.system_information import SystemInformation
+    from frontend.gateway.node_state import Gateway
+    from frontend.session.state.transaction_block import TransactionBlock
+    from frontend.settings.settings import Settings
+    from frontend.sql.ddl.sequence_allocator import SessionSequences
+    from frontend.wire.session_contract import Connection
+    from journal.event import Provenance
+    from storage.catalog.objects import Catalog
+
+_NOTICE_LEVELS = {
+    "debug5": 0,
+    "debug4": 1,
+    "debug3": 2,
+    "debug2": 3,
+    "debug1": 4,
+    "log": 5,
+    "notice": 6,
+    "warning": 7,
+    "error": 9,
+}
+_SEVERITY_LEVELS = {"DEBUG": 4, "LOG": 5, "INFO": 8, "NOTICE": 6, "WARNING": 7}
+
+
+class SessionContext:
+    """See `frontend.evaluation.context.Context` for the meaning of each member.
+
+    Attributes:
+        statement_us: when the statement began (µs since 2000), 0 as long as nobody has asked.
+        connection, gateway, settings, block: the parts of the session that it looks at.
+        sequences: what nextval and its like have given; in a copy of the node, the way to it.
+        login_role_oid: who has logged in; session_role_oid, role_oid: what SET SESSION AUTHORIZATION and SET ROLE have made of it.
+            Roles are known by OID: a new role of a dropped one's name is somebody else.
+    """
+
+    __slots__ = (
+        "_bytea_output", "_date_style", "_extra_float_digits", "_first_schema", "_interval_style", "_path", "_path_key",
+        "_principal", "_scope", "_scope_key", "_settings_version", "transaction_us", "_zone", "block", "connection", "gateway",
+        "login_role_oid", "notices", "random", "role_oid", "sequences", "session_role_oid", "settings", "statement_us", "system",
+    )  # fmt: skip
+
+    system: SystemInformation
+
+    def __init__(
+        self,
+        connection: Connection,
+        gateway: Gateway,
+        settings: Settings,
+        block: TransactionBlock,
+        sequences: SessionSequences,
+        role: int,
+    ) -> None:
+        self.connection = connection
+        self.notices = Notices(connection)
+        self.gateway = gateway
+        self.settings = settings
+        self.block = block
+        self.sequences = sequences
+        self.login_role_oid = self.session_role_oid = self.role_oid = role
+        self.random = random.Random()
+        self.statement_us = 0
+        self.transaction_us = 0
+        self._settings_version = -1
+        self._zone = "UTC"
+        self._date_style = ("ISO", "MDY")
+        self._interval_style = "postgres"
+        self._extra_float_digits = 1
+        self._bytea_output = "hex"
+        self._path: tuple[str, ...] = ()
+        self._path_key: object = None
+        self._first_schema = ""
+        self._principal: Principal | None = None
+        self._scope = 0
+        self._scope_key: object = None
+
+    # ── time ───────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    @property
+    def times(self) -> tuple[int, int]:
+        """When statement and transaction began, 0 as long as nobody has asked: what a copy of the node tells of its own."""
+        return self.statement_us, self.transaction_us
+
+    @times.setter
+    def times(self, times: tuple[int, int]) -> None:
+        self.statement_us, self.transaction_us = times
+
+    def begin_statement(self, in_block: bool) -> None:
+        """A new statement; outside of a block also a new transaction."""
+        self.statement_us = 0
+        if not in_block:
+            self.transaction_us = 0
+
+    def begin_transaction(self) -> None:
+        """BEGIN: now() stands still from here."""
+        self.statement_us = self.transaction_us = postgres_now()
+
+    def end_transaction(self) -> None:
+        """The next statement begins a new one."""
+        self.transaction_us = 0
+
+    @property
+    def statement_timestamp(self) -> int:
+        if not self.statement_us:
+            self.statement_us = postgres_now()
+        return self.statement_us
+
+    @property
+    def transaction_timestamp(self) -> int:
+        if not self.transaction_us:
+            self.transaction_us = self.statement_timestamp
+        return self.transaction_us
+
+    def clock_timestamp(self) -> int:
+        return postgres_now()
+
+    # ── identity ───────────────────────────────────────────────────────────────────────────────────────────────────
+
+    @property
+    def catalog(self) -> Catalog:
+        return self.block.catalog
+
+    def identity_changed(self) -> None:
+        """SET ROLE, SET SESSION AUTHORIZATION, or the ROLLBACK of one."""
+        self.session_role_oid, self.role_oid = identity.roles_of(self.settings, self.login_role_oid)
+
+    @property
+    def authority(self) -> Catalog:
+        return self.block.authority
+
+    @property
+    def current_user(self) -> str:
+        return self._require_name(self.role_oid)
+
+    @property
+    def session_user(self) -> str:
+        return self._require_name(self.session_role_oid)
+
+    def _require_name(self, oid: int) -> str:
+        name = self.role_name(oid)
+        if name is None:
+            raise SqlError("42704", f"invalid role OID: {oid}")
+        return name
+
+    def role_name(self, oid: int) -> str | None:
+        """The role's name, None where it was dropped."""
+        role = self.authority.objects.get(oid)
+        return role.name if isinstance(role, Role) else None
+
+    @property
+    def principal(self) -> Principal:
+        found, catalog = self._principal, self.block.authority
+        if found is None or found.catalog is not catalog or found.role != self.role_oid:
+            found = self._principal = Principal(catalog, self.role_oid)
+        return found
+
+    @contextmanager
+    def acting_as(self, role: int, schema: str) -> Iterator[None]:
+        before = self.role_oid, self._first_schema
+        self.role_oid, self._first_schema = role, schema
+        try:
+            yield
+        finally:
+            self.role_oid, self._first_schema = before
+
+    @property
+    def database_name(self) -> str:
+        return self.block.newest.catalog.database.name
+
+    @property
+    def backend_pid(self) -> int:
+        return self.connection.startup.process_id
+
+    @property
+    def transaction_id(self) -> int:
+        return self.block.current().txid
+
+    @property
+    def transaction_id_if_assigned(self) -> int | None:
+        """The id, if the transaction has one or has written; None otherwise (txid_current_if_assigned)."""
+        transaction = self.block.transaction
+        if transaction is None or not (transaction.assigned_id or transaction.must_propose):
+            return None
+        return transaction.txid
+
+    @property
+    def has_snapshot(self) -> bool:
+        """Whether the transaction's snapshot is fixed, and with it the schema."""
+        return self.block.transaction is not None
+
+    @property
+    def reads_past(self) -> bool:
+        """Whether the transaction reads at a moment that the client chose."""
+        return self.block.is_past
+
+    def audit(self, event: str, *, reason: str | None = None, **facts: str | int | None) -> None:
+        """Write a line about this session to the audit log. With a `reason` it records a refusal."""
+        note(
+            event,
+            refused=reason is not None,
+            role=self.role_name(self.session_role_oid),
+            acting_as=self.role_name(self.role_oid) if self.role_oid != self.session_role_oid else None,
+            database=self.database_name,
+            process=self.backend_pid,
+            reason=reason,
+            **facts,
+        )
+
+    def provenance(self) -> Provenance:
+        """Who proposes: what the journal keeps of it."""
+        return (
+            self.gateway.node_id,
+            self.role_name(self.session_role_oid) or "",
+            self.settings.get("application_name") or "",
+        )
+
+    def scope(self) -> int:
+        """A number that is the same exactly for sessions that resolve names alike and may do the same: the plan cache's second
+        key."""
+        block = self.block
+        authority = block.newest.catalog if block.temporary is None else block.newest_catalog
+        catalog = authority if block.transaction is None else block.snapshot_catalog
+        if block.draft is not None:
+            catalog, authority = block.draft.catalog, block.draft.over(authority)
+        role = self.role_oid
+        key = (
+            catalog.version,
+            authority.version,
+            self.settings.version,
+            role,
+            self.gateway.statistics.version,
+            block.is_past,
+        )
+        if key != self._scope_key:
+            self._scope_key = None  # whatever is planned may be left between any two instructions
+            self._scope = self.gateway.scope(
+                catalog, authority.version, role, tuple(self.search_path), self.settings, block.is_past
+            )
+            self._scope_key = key
+        return self._scope
+
+    @property
+    def search_path(self) -> Sequence[str]:
+        catalog = self.block.catalog
+        principal = self.principal
+        key = (
+            self.settings.version,
+            catalog.version,
+            principal.catalog.version,
+            self.role_oid,
+            self._first_schema,
+            self.block.draft is not None and id(catalog),
+        )
+        if key != self._path_key:
+            self._path_key = key
+            self._path = self._resolve_path(catalog, principal)
+        return self._path
+
+    def _resolve_path(self, catalog: Catalog, principal: Principal) -> tuple[str, ...]:
+        """The schemas of search_path that exist and that the role may use. The temporary one comes first where it is not named."""
+        names = [self._first_schema] if self._first_schema else []
+        for part in split_identifiers(self.settings.get("search_path") or "") or ():
+            name = self.role_name(self.role_oid) if part == "$user" else part
+            if name == "pg_temp" and catalog.temporary_schema is not None:
+                name = catalog.temporary_schema.name
+            if name is None or name in names:
+                continue
+            schema = catalog.schema(name)
+            oid = SYSTEM_SCHEMAS.get(name) if schema is None else schema.oid
+            if oid is not None and "U" in principal.schema_rights(oid):
+                names.append(name)
+        if "pg_catalog" not in names:
+            names.insert(0, "pg_catalog")
+        if catalog.temporary_schema is not None and catalog.temporary_schema.name not in names:
+            names.insert(0, catalog.temporary_schema.name)
+        return tuple(names)
+
+    @property
+    def is_superuser(self) -> bool:
+        """Whether the current role is a superuser."""
+        return is_superuser(self.authority, self.role_oid)
+
+    # ── settings ───────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def refresh(self) -> None:
+        """Re-derive what output and input functions read, if the settings have changed."""
+        settings = self.settings
+        if settings.version == self._settings_version:
+            return
+        self._settings_version = settings.version
+        self._zone = settings.get("timezone") or "UTC"
+        style, _, order = (settings.get("datestyle") or "ISO, MDY").partition(", ")
+        self._date_style = (style, order)
+        self._interval_style = settings.get("intervalstyle") or "postgres"
+        self._extra_float_digits = int(settings.get("extra_float_digits") or 1)
+        self._bytea_output = settings.get("bytea_output") or "hex"
+
+    @property
+    def time_zone(self) -> str:
+        if self.settings.version != self._settings_version:
+            self.refresh()
+        return self._zone
+
+    @property
+    def date_style(self) -> tuple[str, str]:
+        self.refresh()
+        return self._date_style
+
+    @property
+    def interval_style(self) -> str:
+        self.refresh()
+        return self._interval_style
+
+    @property
+    def extra_float_digits(self) -> int:
+        self.refresh()
+        return self._extra_float_digits
+
+    @property
+    def bytea_output(self) -> str:
+        self.refresh()
+        return self._bytea_output
+
+    def get_setting(self, name: str) -> str | None:
+        require_examinable(self.principal, name)
+        return self.settings.get(name)
+
+    def check_setting(self, name: str, value: str | None) -> None:
+        require_settable(self.principal, name)
+        settings = self.settings
+        if value is not None:
+            settings.normalise(name, value)
+        elif "." not in name:
+            settings.show(name)
+
+    def set_setting(self, name: str, value: str | None, is_local: bool) -> str:
+        """SET [LOCAL], and RESET (None), with the parameters whose change means more than their value."""
+        inside = self.gateway.copies.inside
+        if inside is not None:
+            inside.ask("set_parameter", name, value, is_local)
+        lowered, block = name.lower(), self.block
+        block.remember_settings()
+        if lowered in MODES:
+            value = block.set_mode(lowered, value)
+            is_local = True  # ends with the transaction, however it was set
+        elif lowered.startswith("default_transaction_") and block.in_block:
+            block.pin_modes()
+        if lowered == "role":
+            return identity.set_role(self, value, local=is_local)
+        if lowered == "session_authorization":
+            return identity.set_session_role(self, value, local=is_local)
+        require_settable(self.principal, name)
+        if lowered == TOKENS_VALID_FROM:
+            hint = "Use ALTER ROLE … SET or ALTER DATABASE … SET."
+            raise SqlError("55P02", f'parameter "{name}" cannot be set for a session', hint=hint)
+        return self.settings.set(name, value, local=is_local, in_transaction=True)
+
+    # ── sequences ──────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def next_sequence_value(self, sequence_oid: int) -> int:
+        self._require_sequence(sequence_oid, "Uw")
+        return self.next_identity_value(sequence_oid)
+
+    def next_identity_value(self, sequence_oid: int) -> int:
+        self._refuse_read_only("nextval()", sequence_oid)
+        return self.sequences.next_value(sequence_oid, self.sequence_catalog(sequence_oid))
+
+    def has_sequence_values(self, sequence_oids: Sequence[int]) -> bool:
+        """Whether a value of each can be drawn now without waiting; False for none."""
+        sequences, count = self.sequences, len(sequence_oids)
+        return count > 0 and all(sequences.has_values(oid, count, self.sequence_catalog(oid)) for oid in sequence_oids)
+
+    def current_sequence_value(self, sequence_oid: int) -> int:
+        self._require_sequence(sequence_oid, "rU")
+        self._remember_sequences()
+        return self.sequences.current_value(sequence_oid, self.sequence_catalog(sequence_oid))
+
+    def last_sequence_value(self) -> int:
+        self._remember_sequences()
+        sequences = self.sequences
+        value = sequences.last_value(self.catalog)
+        self._require_sequence(sequences.last_sequence, "rU")
+        return value
+
+    def _remember_sequences(self) -> None:
+        """A statement that runs again finds the same currval and lastval, whatever it draws from now on. What it has drawn before, it draws again."""
+        if self.gateway.copies.inside is None and "sequences" not in self.block.restorers:
+            self.block.restorers["sequences"] = self.sequences.restorer()
+
+    def set_sequence_value(self, sequence_oid: int, value: int, is_called: bool) -> int:
+        self._require_sequence(sequence_oid, "w")
+        self._refuse_read_only("setval()", sequence_oid)
+        return self.sequences.set_value(sequence_oid, value, is_called, self.sequence_catalog(sequence_oid))
+
+    def sequence_catalog(self, sequence_oid: int) -> Catalog:
+        """Where the sequence's definition is read: what it gives is no matter of snapshots, but this transaction's own DDL counts."""
+        block = self.block
+        transaction = block.transaction
+        if block.draft is not None and transaction is not None and sequence_oid in transaction.catalog_changes:
+            return block.draft.catalog
+        return block.newest.catalog if block.temporary is None else block.newest_catalog
+
+    def _require_sequence(self, oid: int, letters: str) -> None:
+        """42501 unless the role has one of the privileges. What is no sequence is refused by who uses it."""
+        if not self.principal.may_use_sequence(oid, letters):
+            raise denied("sequence", self.principal.catalog.objects[oid].name)
+
+    def _refuse_read_only(self, what: str, sequence_oid: int) -> None:
+        transaction = self.block.transaction
+        if transaction is not None and transaction.read_only and not is_temporary(sequence_oid):
+            raise SqlError("25006", f"cannot execute {what} in a read-only transaction")
+
+    # ── messages ───────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def notice(
+        self,
+        sqlstate: str,
+        message: str,
+        *,
+        severity: str = "NOTICE",
+        detail: str | None = None,
+        hint: str | None = None,
+    ) -> None:
+        self.send(SqlError(sqlstate, message, detail=detail, hint=hint, severity=severity))
+
+    def send(self, notice: SqlError) -> None:
+        """NoticeResponse, unless client_min_messages is above it. INFO always passes."""
+        severity = notice.severity
+        least = _NOTICE_LEVELS.get(self.settings.get("client_min_messages") or "notice", 6)
+        if severity == "INFO" or _SEVERITY_LEVELS.get(severity, 6) >= least:
+            self.notices.send(messages.notice_response(notice))

@@ -1,0 +1,105 @@
+"""What a statement may take, and how long the client may be silent: statement_timeout, work_mem and the idle timeouts."""
+
+from __future__ import annotations
+
+from time import perf_counter
+from typing import TYPE_CHECKING, Any
+
+from frontend.errors import SqlError
+from frontend.sql.executor.state import WORK_BYTES_MAX
+
+if TYPE_CHECKING:
+    from frontend.offload.tasks import TaskRunner
+    from frontend.session.state.transaction_block import TransactionBlock
+    from frontend.settings.settings import Settings
+    from frontend.sql.executor.temporary_files import TemporaryFiles
+    from frontend.wire.session_contract import Connection
+
+
+def _bytes(kilobytes: int) -> int | None:
+    return None if kilobytes < 0 else kilobytes << 10
+
+
+class Limits:
+    """Of one session.
+
+    Attributes:
+        work_bytes_max: what an operator of a statement keeps in memory before it goes on on disk (work_mem).
+        hash_bytes_max: the same of what is hashed.
+        files: the session's on disk.
+        idle_ms, idle_in_block_ms: how long the client may be silent outside of BEGIN … COMMIT, and inside; 0: for ever.
+    """
+
+    __slots__ = (
+        "_block", "_connection", "_settings", "_tasks", "_timeout_seconds", "_timer", "_version", "files", "hash_bytes_max", "idle_in_block_ms",
+        "idle_ms", "work_bytes_max",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        settings: Settings,
+        block: TransactionBlock,
+        tasks: TaskRunner,
+        connection: Connection,
+        files: TemporaryFiles,
+    ) -> None:
+        self._settings = settings
+        self._block = block
+        self._tasks = tasks
+        self._connection = connection
+        self._version = -1
+        self._timer: Any = None
+        self._timeout_seconds = 0.0
+        self.files = files
+        self.work_bytes_max = self.hash_bytes_max = WORK_BYTES_MAX
+        self.idle_ms = 0
+        self.idle_in_block_ms = 0
+
+    def refresh(self) -> None:
+        """Read the settings again, if they have changed."""
+        settings = self._settings
+        if settings.version != self._version:
+            self._version = settings.version
+            self._timeout_seconds = settings.amount("statement_timeout") / 1000
+            self.idle_in_block_ms = settings.amount("idle_in_transaction_session_timeout")
+            self.idle_ms = settings.amount("idle_session_timeout")
+            self.work_bytes_max = settings.amount("work_mem") << 10
+            self.hash_bytes_max = int(self.work_bytes_max * float(settings.get("hash_mem_multiplier") or 1))
+            self.files.bytes_max = _bytes(settings.amount("temp_file_limit"))
+            self.files.log_bytes_min = _bytes(settings.amount("log_temp_files"))
+
+    def begin_statement(self) -> None:
+        """A task runs a statement from now on: statement_timeout counts."""
+        self.refresh()
+        self._tasks.deadline = perf_counter() + self._timeout_seconds if self._timeout_seconds else 0.0
+
+    def idle(self) -> None:
+        """A message ends: watch how long the client is silent, if it is to be watched."""
+        if self.idle_in_block_ms or self.idle_ms or self._version != self._settings.version:
+            self.watch()
+
+    def watch(self) -> None:
+        """Start the timer of idle_in_transaction_session_timeout or idle_session_timeout, if one applies."""
+        self.refresh()
+        self.close()
+        in_block = self._block.status != "I"
+        limit_ms = self.idle_in_block_ms if in_block else self.idle_ms
+        if limit_ms:
+            connection = self._connection
+            self._timer = connection.loop.call_later(limit_ms / 1000, self._expired, connection.batches, in_block)
+
+    def _expired(self, batches: int, in_block: bool) -> None:
+        self._timer = None
+        connection = self._connection
+        if connection.batches == batches and connection.idle:
+            if in_block:
+                code, what = "25P03", "idle-in-transaction"
+            else:
+                code, what = "57P05", "idle-session"
+            connection.terminate(SqlError(code, f"terminating connection due to {what} timeout", severity="FATAL"))
+
+    def close(self) -> None:
+        """Nothing is watched any more."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None

@@ -1,0 +1,607 @@
+"""What the system catalogue asks of a running session: its settings, statements and cursors, the node's sessions, sizes."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Generator, Iterator
+from functools import partial, wraps
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
+
+from frontend.errors import SqlError
+from frontend.evaluation.system_information import (
+    AccessRuleRow,
+    ColumnValues,
+    Control,
+    CursorRow,
+    DatabaseActivity,
+    JobRow,
+    LockRow,
+    NameMappingRow,
+    PreparedStatementRow,
+    SenderRow,
+    SessionRow,
+    SettingRow,
+    SlotRow,
+    StatementRow,
+    Steps,
+    TableActivity,
+)
+from frontend.session.commands import concurrent_index
+from frontend.session.state.client import clients_of
+from frontend.session.state.clock import POSTGRES_EPOCH_US
+from frontend.session.system import pg_locks, webhook_functions
+from frontend.session.system.hba_views import mapping_rows, rule_rows
+from frontend.session.system.slot_functions import SlotFunctions
+from frontend.settings.privileges import may_examine
+from frontend.settings.settings import definitions, postgresql_fact, without_unit
+from frontend.stream.conflicts import losses
+from frontend.stream.journal_table import History
+from frontend.transaction.commit_errors import refusal
+from frontend.transaction.transaction import Transaction
+from frontend.types.datetime import UNIX_EPOCH_MICROSECONDS
+from frontend.wire.codec.messages import admin_shutdown
+from journal.log.lookup import author_of, positions_between, some_records
+from storage.catalog.objects import FIRST_USER_STORAGE_ID, Table, is_temporary
+from storage.encoding import keys
+from storage.encoding.messages import StoredMessage, StoredNotification
+
+if TYPE_CHECKING:
+    from frontend.evaluation.system_information import AdvisoryKey, JournalRange
+    from frontend.session.state.client import Client
+    from frontend.session.state.walsender import Sender
+    from frontend.stream.slots import Done
+    from journal.event import Provenance
+    from journal.log.event_log import EventLog, Found, Place
+    from storage.catalog.objects import Sequence
+
+ALL_TABLES = keys.prefix(FIRST_USER_STORAGE_ID, 0), b"\xff" * keys.PREFIX_LENGTH
+"""Who reads the journal reads all of them."""
+CHANNEL_BYTES_MAX = 64
+PAYLOAD_BYTES_MAX = 8000
+"""As in PostgreSQL, one byte more than there may be."""
+STATUS_WAIT_SECONDS = 0.002
+STATUS_SECONDS_MAX = 30.0
+"""Longer than a strong read, a commit and the search may take."""
+
+
+Result = TypeVar("Result")
+Arguments = ParamSpec("Arguments")
+
+
+def _in_node(
+    method: Callable[Concatenate[SessionInformation, Arguments], Steps[Result]],
+) -> Callable[Concatenate[SessionInformation, Arguments], Steps[Result]]:
+    """Keep the statement from being forked while the method waits (`TaskRunner.in_node`)."""
+
+    @wraps(method)
+    def steps(self: SessionInformation, /, *arguments: Arguments.args, **named: Arguments.kwargs) -> Steps[Result]:
+        return self._client.tasks.in_node(method(self, *arguments, **named))
+
+    return steps
+
+
+class SessionInformation:
+    """See `frontend.evaluation.system_information.SystemInformation`."""
+
+    __slots__ = ("_client",)
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+
+    @_in_node
+    def transaction_status(self, txid: int) -> Generator[float, None, str]:
+        """What became of a transaction. One that is open on this node is in progress; any other is decided by the question,
+        also one whose COMMIT waits here."""
+        gateway = self._client.gateway
+        if txid <= 0:
+            return "unknown"  # nobody's
+        if (copy := self._client.replies.away) is not None:
+            answer: str = copy.ask("wait", "transaction_status", txid)
+            return answer
+        for session in gateway.sessions:
+            transaction = session.block.transaction
+            if transaction is not None and transaction.assigned_id == txid and not transaction.proposed:
+                return "in progress"
+        answers: list[str] = []
+        gateway.journal.resolve(txid, answers.append)
+        waited = 0.0
+        while not answers:
+            if waited > STATUS_SECONDS_MAX:
+                return "unknown"
+            yield STATUS_WAIT_SECONDS
+            waited += STATUS_WAIT_SECONDS
+        return answers[0]
+
+    def control(self) -> Control:
+        """About this node's journal."""
+        if (copy := self._client.replies.away) is not None:
+            control: Control = copy.ask("system", "control")
+            return control
+        log = self._written_log()
+        return Control(
+            self._client.gateway.system_identifier,
+            log.lsn,
+            log.commit_ts + UNIX_EPOCH_MICROSECONDS,
+            log.timelines.number,
+        )
+
+    def oldest_position(self) -> int:
+        """The first transaction that this node's journal still has."""
+        if (copy := self._client.replies.away) is not None:
+            position: int = copy.ask("system", "oldest_position")
+            return position
+        return self._client.slots.tail.log.first_position
+
+    def changes(
+        self, wanted: JournalRange, columns: frozenset[int], *, is_reversed: bool
+    ) -> Iterator[list[tuple[Any, ...]]]:
+        """Rows of sys.journal."""
+        client = self._client
+        transaction = client.block.current()
+        if transaction.serializable:
+            transaction.ranges.append(ALL_TABLES)
+        first, last = self.journal_span(wanted, transaction.snapshot)
+        history = History(client.view, self.journal_records, client.context, wanted, columns)
+        return history.batches(first, last, is_reversed=is_reversed)
+
+    def conflicts(self) -> Iterator[list[tuple[Any, ...]]]:
+        """Rows of sys.conflicts."""
+        return losses(list(self._client.gateway.conflicts.latest), self._client.context, self.author_of)
+
+    def author_of(self, txid: int, after: int, through: int) -> Generator[float, None, Provenance | None]:
+        """Who has committed a transaction between two commit timestamps."""
+        if (copy := self._client.replies.away) is not None:
+            author: Provenance | None = copy.ask("wait", "author_of", txid, after, through)
+            return author
+        return (yield from author_of(self._written_log(), txid, (after, through)))
+
+    def journal_span(self, wanted: JournalRange, snapshot: int) -> tuple[int, int]:
+        """The first and the last position that may have such changes, and that a snapshot sees."""
+        if (copy := self._client.replies.away) is not None:
+            span: tuple[int, int] = copy.ask("system", "journal_span", wanted, snapshot)
+            return span
+        times = wanted.times[0], min(wanted.times[1], snapshot)
+        first, last = positions_between(self._written_log(), wanted.lsns, times)
+        return max(first, wanted.positions[0]), min(last, wanted.positions[1])
+
+    def journal_records(self, position: int, place: Place | None) -> list[Found]:
+        """Some records of the event log, from one that holds a position on, or from a place on. A copy of the node has the node read: there it goes
+        on, and here it may have been changed while the node was copied."""
+        if (copy := self._client.replies.away) is not None:
+            records: list[Found] = copy.ask("system", "journal_records", position, place)
+            return records
+        return some_records(self._written_log(), position, place)
+
+    def _written_log(self) -> EventLog:
+        """The event log with all that was committed, as soon as no large event has to be written first."""
+        log = self._client.slots.tail.log
+        while log.large_behind:
+            self._client.tasks.stand_still(STATUS_WAIT_SECONDS)
+        log.write_behind()
+        return log
+
+    @_in_node
+    def end_lsn(self) -> Generator[float, None, int]:
+        """Where this node's journal ends."""
+        if (copy := self._client.replies.away) is not None:
+            lsn: int = copy.ask("wait", "end_lsn")
+            return lsn
+        return (yield from self._client.slots.end())
+
+    @_in_node
+    def emit_message(self, is_transactional: bool, prefix: str, content: bytes) -> Generator[float, None, int]:
+        """A message for those who follow the journal."""
+        client = self._client
+        if not client.context.principal.may_grow_journal:
+            raise SqlError(
+                "42501",
+                "permission denied for function pg_logical_emit_message",
+                detail="Messages are kept in the journal, so only roles that may write to this database may emit them.",
+                hint="Grant the role INSERT, UPDATE or DELETE on a table, or the REPLICATION attribute.",
+            )
+        if is_transactional:
+            if client.block.as_of is not None:
+                raise SqlError("25006", "cannot execute pg_logical_emit_message() in a transaction that reads the past")
+            client.block.current().tell(self._message(prefix, content))
+        elif (copy := client.replies.away) is not None:
+            copy.ask("wait", "emit_message", False, prefix, content)
+        else:
+            yield from client.slots.decided(partial(self._commit_message, prefix, content))
+        return (yield from self.end_lsn())
+
+    def _message(self, prefix: str, content: bytes) -> StoredMessage:
+        return StoredMessage(prefix, content, self._client.who.database)
+
+    def _commit_message(self, prefix: str, content: bytes, done: Done) -> None:
+        """A transaction of its own with one message."""
+        client = self._client
+        gateway = client.gateway
+        transaction = Transaction(gateway.view.store, gateway.view.snapshot, gateway.next_transaction_id)
+        transaction.tell(self._message(prefix, content))
+        gateway.propose(
+            transaction,
+            *client.block.testimony(),
+            lambda verdict: done(verdict if verdict.committed else refusal(verdict)),
+        )
+
+    def notify(self, channel: str, payload: str) -> None:
+        """Tell those who listen, with the COMMIT of this transaction."""
+        if not channel:
+            raise SqlError("22023", "channel name cannot be empty")
+        if len(channel.encode()) >= CHANNEL_BYTES_MAX:
+            raise SqlError("22023", "channel name too long")
+        if len(payload.encode()) >= PAYLOAD_BYTES_MAX:
+            raise SqlError("22023", "payload string too long")
+        client = self._client
+        if client.block.as_of is not None:
+            raise SqlError("25006", "cannot execute NOTIFY in a transaction that reads the past")
+        client.block.current().notify(
+            StoredNotification(channel, payload, client.connection.startup.process_id, client.who.database)
+        )
+
+    def channels(self) -> list[str]:
+        """What this session listens to."""
+        return list(self._client.inbox.channels)
+
+    def notifications_used(self) -> float:
+        """How much of the room for notifications the session has used for which most wait, from 0 to 1."""
+        return self._client.gateway.notifications.used
+
+    def database_activity(self, database: int) -> DatabaseActivity:
+        """What has happened in it."""
+        gateway = self._client.gateway
+        catalog = gateway.view.catalogs.of(database)
+        if catalog is None:
+            return DatabaseActivity()
+        counts = gateway.counts_of(database)
+        return DatabaseActivity(
+            counts.committed,
+            counts.rolled_back,
+            counts.sessions,
+            gateway.claims.deadlocks[database],
+            counts.temporary_files,
+            counts.temporary_bytes,
+            *gateway.view.row_writes_in(catalog),
+        )
+
+    def locks(self) -> Iterator[LockRow]:
+        """Whatever a session has locked, or waits for."""
+        return pg_locks.lock_rows(self._client.gateway)
+
+    def blocking(self, process_id: int) -> list[int]:
+        """The sessions that one waits for."""
+        return pg_locks.blocking(self._client.gateway, process_id)
+
+    @_in_node
+    def take_lock(
+        self, key: AdvisoryKey, is_shared: bool, in_transaction: bool, waits: bool
+    ) -> Generator[float, None, bool]:
+        """Take an advisory lock."""
+        if (copy := self._client.replies.away) is not None:
+            answer: bool = copy.ask("wait", "take_lock", key, is_shared, in_transaction, waits)
+            return answer
+        return (
+            yield from self._client.locks.take(key, is_shared=is_shared, in_transaction=in_transaction, waits=waits)
+        )
+
+    @_in_node
+    def give_lock_back(self, key: AdvisoryKey, is_shared: bool) -> Generator[float, None, bool]:
+        """Once what was taken for the session."""
+        if (copy := self._client.replies.away) is not None:
+            answer: bool = copy.ask("wait", "give_lock_back", key, is_shared)
+            return answer
+        return (yield from self._client.locks.give_back(key, is_shared=is_shared))
+
+    @_in_node
+    def give_locks_back(self) -> Generator[float, None, None]:
+        """All that were taken for the session."""
+        if (copy := self._client.replies.away) is not None:
+            copy.ask("wait", "give_locks_back")
+        else:
+            yield from self._client.locks.give_all_back()
+
+    def settings(self) -> Iterator[SettingRow]:
+        """All settings that the role may see, by name."""
+        settings, principal = self._client.settings, self._client.context.principal
+        table = definitions()
+        for lowered in sorted(table):
+            if not may_examine(principal, lowered):
+                continue
+            definition = table[lowered]
+            fact = postgresql_fact(lowered)
+            value = settings.get(lowered) or ""
+            unit = definition.unit or (fact["unit"] if fact else None)
+            yield SettingRow(
+                definition.name,
+                without_unit(value, unit),
+                unit,
+                fact["category"] if fact else "Customized Options",
+                definition.effect,
+                (fact["context"] if fact else "user") if definition.settable else "internal",
+                fact["vartype"] if fact else "string",
+                "default" if value == definition.default else "session",
+                fact["min_val"] if fact else None,
+                fact["max_val"] if fact else None,
+                fact["enumvals"] if fact else None,
+                without_unit(definition.default, unit),
+                without_unit(settings.reset_value(lowered), unit),
+            )
+
+    def access_rules(self) -> Iterator[AccessRuleRow]:
+        """What the file with the access rules says at this moment."""
+        gateway = self._client.gateway
+        return rule_rows(gateway.facts["hba_file"](), gateway.access_rules())
+
+    def name_mappings(self) -> Iterator[NameMappingRow]:
+        """What the file with the maps says at this moment."""
+        gateway = self._client.gateway
+        return mapping_rows(gateway.facts["ident_file"](), gateway.name_mappings())
+
+    def sessions(self) -> Iterator[SessionRow]:
+        """The sessions of this node."""
+        return (self._session_row(client) for client in clients_of(self._client.gateway))
+
+    def other_nodes_in(self, database: int) -> int:
+        """As far as is known here."""
+        return self._client.gateway.presence.others(database)
+
+    def _session_row(self, client: Client) -> SessionRow:
+        startup = client.connection.startup
+        busy = client is self._client or client.tasks.running or client.sender is not None
+        state = (
+            "active"
+            if busy
+            else {"I": "idle", "T": "idle in transaction"}.get(client.block.status, "idle in transaction (aborted)")
+        )
+        return SessionRow(
+            startup.process_id,
+            client.context.login_role_oid,
+            client.who.database,
+            client.settings.get("application_name") or "",
+            startup.client_address,
+            startup.client_port,
+            client.started_us,
+            client.context.transaction_timestamp if client.block.in_block else None,
+            client.state_changed_us,
+            client.state_changed_us,
+            state,
+            client.current_sql,
+            (startup.tls_version, startup.tls_cipher, startup.tls_cipher_bits),
+            bool(startup.replication),
+            client.lock_wait.kind,
+            startup.client_certificate,
+            client.copies.is_waiting(client.tasks),
+        )
+
+    def jobs(self) -> Iterator[JobRow]:
+        """Those of all databases."""
+        for job, commit_ts in self._client.gateway.index_builds.jobs():
+            details = ": ".join(filter(None, (job.message, job.detail)))
+            yield JobRow(
+                job.job_id, job.status, details, job.command, job.role, job.process_id, job.database, job.table, job.index, job.name,
+                max(job.rows_total, job.rows_done), job.rows_done, job.started_us, commit_ts + UNIX_EPOCH_MICROSECONDS,
+            )  # fmt: skip
+
+    @_in_node
+    def wait_for_job(self, job_id: str) -> Generator[float, None, None]:
+        """As CREATE INDEX CONCURRENTLY waits."""
+        if (copy := self._client.replies.away) is not None:
+            copy.ask("wait", "wait_for_job", job_id)
+            return
+        jobs = self._client.gateway.index_builds.jobs
+        yield from concurrent_index.wait_for(
+            self._client, lambda: next((job for job, _ in jobs() if job.job_id == job_id), None)
+        )
+
+    def webhooks(self) -> webhook_functions.Rows:
+        """All of the database."""
+        return webhook_functions.rows(self._client)
+
+    def webhook_failures(self) -> webhook_functions.FailureRows:
+        """Of all of them."""
+        return webhook_functions.failure_rows(self._client)
+
+    def change_webhooks(self, function: str, name: str, *arguments: str | int) -> Generator[float, None, str | int]:
+        """Run a webhook function in the session's transaction."""
+        lsn = yield from self.end_lsn()
+        return webhook_functions.change(self._client, function, lsn, name, *arguments)
+
+    def _client_of(self, process_id: int) -> Client | None:
+        clients = clients_of(self._client.gateway)
+        return next((each for each in clients if each.connection.startup.process_id == process_id), None)
+
+    def role_of(self, process_id: int) -> int | None:
+        """OID of the role that a session of this node logged in as; None where there is no such session."""
+        if (copy := self._client.replies.away) is not None:
+            role: int | None = copy.ask("system", "role_of", process_id)
+            return role
+        if (stream := self._client.gateway.http_streams.get(process_id)) is not None:
+            return stream.row().session.role
+        client = self._client_of(process_id)
+        return client.context.login_role_oid if client is not None else None
+
+    def cancel(self, process_id: int) -> None:
+        """Stop what a session of this node runs."""
+        if (copy := self._client.replies.away) is not None:
+            copy.ask("system", "cancel", process_id)
+            return
+        client = self._client_of(process_id)
+        if client is self._client:
+            raise SqlError("57014", "canceling statement due to user request")
+        if client is not None:
+            client.connection.cancel()
+        elif (stream := self._client.gateway.http_streams.get(process_id)) is not None:
+            stream.cancel()
+
+    def terminate(self, process_id: int) -> None:
+        """End a session of this node."""
+        if (copy := self._client.replies.away) is not None:
+            copy.ask("system", "terminate", process_id)
+            return
+        client = self._client_of(process_id)
+        if client is not None:
+            client.connection.terminate(admin_shutdown())
+        elif (stream := self._client.gateway.http_streams.get(process_id)) is not None:
+            stream.terminate(admin_shutdown())
+
+    def http_streams(self) -> list[SenderRow]:
+        """List the open change streams of this node's HTTP port."""
+        return [stream.row() for stream in self._client.gateway.http_streams.values()]
+
+    def senders(self) -> Iterator[SenderRow]:
+        """The replication connections of this node."""
+        for client in clients_of(self._client.gateway):
+            if client.connection.startup.replication:
+                yield _sender_row(self._session_row(client), client.sender)
+
+    def replication_slots(self) -> Iterator[SlotRow]:
+        """All of the database. How far a consumer of this node is may be a second ahead of the slot's row."""
+        gateway = self._client.gateway
+        slots, retention, now_us = gateway.slots, gateway.slot_retention, time.time_ns() // 1000
+        streaming = {
+            client.sender.slot.name: client.sender for client in clients_of(gateway) if client.sender is not None
+        }
+        for slot in slots.all():
+            confirmed = slot.confirmed_lsn
+            if slot.name in streaming:
+                confirmed = max(confirmed, streaming[slot.name].flushed_lsn)
+            counted = slots.counters[slot.name]
+            is_kept = retention is not None and not slot.lost
+            yield SlotRow(
+                slot.name,
+                slot.plugin,
+                slot.is_temporary,
+                slot.pid or None,
+                None if slot.lost else confirmed,
+                confirmed,
+                "reserved" if retention is None else retention.status(slot, now_us),
+                retention.safe_bytes(slot) if retention is not None and is_kept else None,
+                counted.transaction_count,
+                counted.byte_count,
+                slot.database,
+            )
+
+    @property
+    def slots(self) -> SlotFunctions:
+        """For functions."""
+        return SlotFunctions(self._client)
+
+    def at_slots(self, method: str, arguments: tuple[Any, ...], named: dict[str, Any]) -> Steps[Any]:
+        """The same for those in a copy of the node."""
+        return (yield from getattr(self.slots, method)(*arguments, **named))
+
+    def prepared_statements(self) -> Iterator[PreparedStatementRow]:
+        """Named prepared statements of this session."""
+        for statement in self._client.statements.by_name.values():
+            if statement.name:
+                planned = statement.planned
+                yield PreparedStatementRow(
+                    statement.name,
+                    statement.sql,
+                    statement.prepared_us,
+                    list(statement.parameters),
+                    [column.type for column in planned.columns] if planned is not None else None,
+                    statement.from_sql,
+                )
+
+    def cursors(self) -> Iterator[CursorRow]:
+        """Open cursors and portals of this session."""
+        for portal in self._client.portals.by_name.values():
+            yield CursorRow(
+                portal.name,
+                portal.sql or (portal.prepared.sql if portal.prepared is not None else ""),
+                portal.hold,
+                1 in portal.formats,
+                portal.scroll,
+                portal.created_us,
+            )
+
+    def started_us(self) -> int:
+        """See SystemInformation."""
+        return self._client.gateway.started_us + UNIX_EPOCH_MICROSECONDS
+
+    def current_query(self) -> str:
+        """Likewise."""
+        return self._client.current_sql
+
+    def row_count(self, table: Table) -> float:
+        """Rows at the last ANALYZE, -1 where there was none."""
+        counted = self._client.gateway.statistics.analyzed_rows(table)
+        return -1.0 if counted is None else float(counted)
+
+    def statements(self) -> Iterator[StatementRow]:
+        """See SystemInformation."""
+        return self._client.gateway.statement_statistics.rows()
+
+    def reset_statements(self, role: int, database: int, number: int) -> None:
+        """Likewise."""
+        if (copy := self._client.replies.away) is not None:
+            copy.ask("system", "reset_statements", role, database, number)
+        self._client.gateway.statement_statistics.reset(role, database, number)
+
+    def table_activity(self, table: Table) -> TableActivity:
+        """What has happened to its rows."""
+        return self._client.gateway.statistics.activity(table)
+
+    def column_values(self, table: Table) -> Iterator[ColumnValues]:
+        """What the planner knows of them."""
+        analysis = self._client.gateway.statistics.analysis(table)
+        for number, column in sorted(analysis.columns.items()) if analysis is not None else ():
+            if number > len(table.columns) or table.columns[number - 1].dropped:
+                continue
+            common, bounds = column.known_values(table.columns[number - 1])
+            correlation = column.correlation if column.values_count else None
+            yield ColumnValues(
+                number,
+                column.distinct,
+                column.nulls,
+                column.width,
+                common,
+                list(column.frequencies),
+                bounds,
+                correlation,
+            )
+
+    def relation_bytes(self, storage_id: int, index_id: int | None) -> int:
+        """Approximate bytes of a table's rows, one index, or all of a storage id, as RocksDB estimates them."""
+        if storage_id >= keys.FIRST_TEMPORARY_STORAGE_ID:
+            return self._client.gateway.temporary.bytes_of(storage_id, index_id)
+        low = keys.prefix(storage_id, index_id or 0)
+        high = keys.prefix(storage_id + 1, 0) if index_id is None else keys.successor(low)
+        return self._client.gateway.view.approximate_bytes(low, high)
+
+    def database_bytes(self, database: int) -> int:
+        """The same for all tables of a database."""
+        catalog = self._client.view.catalogs.of(database)
+        tables = [] if catalog is None else [item for item in catalog.objects.values() if isinstance(item, Table)]
+        return sum([self.relation_bytes(table.storage, None) for table in tables])
+
+    def sequence_position(self, sequence: Sequence) -> tuple[int, bool]:
+        """last_value and is_called, as this node knows them."""
+        if is_temporary(sequence.oid):
+            if (copy := self._client.replies.away) is not None:
+                position: tuple[int, bool] = copy.ask("system", "sequence_position", sequence)
+                return position
+            return self._client.context.sequences.state(sequence).position[:2]
+        return self._client.gateway.sequences.position(sequence)[:2]
+
+    def sequence_last_value(self, sequence: Sequence) -> int | None:
+        """The last value that any session may have been given; None before the first."""
+        if is_temporary(sequence.oid):
+            last, is_called = self.sequence_position(sequence)
+            return last if is_called else None
+        return self._client.gateway.sequences.last_value(sequence)
+
+
+def _sender_row(session: SessionRow, sender: Sender | None) -> SenderRow:
+    if sender is None:
+        return SenderRow(session, "startup", (None,) * 4, (None,) * 3, None)
+    lags = [lag.seconds for lag in (sender.write_lag, sender.flush_lag, sender.replay_lag)]
+    written, flushed, replayed = [None if seconds is None else round(seconds * 1e6) for seconds in lags]
+    return SenderRow(
+        session,
+        "streaming" if sender.is_at_end else "catchup",
+        (sender.sent_lsn, sender.written_lsn, sender.flushed_lsn, sender.replayed_lsn),
+        (written, flushed, replayed),
+        sender.replied_us - POSTGRES_EPOCH_US if sender.replied_us else None,
+    )

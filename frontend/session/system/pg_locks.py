@@ -1,0 +1,82 @@
+"""Who has what locked, and who waits for whom: advisory locks of the cluster, claims of this node's transactions (pg_locks, pg_blocking_pids)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+from frontend.evaluation.system_information import LockRow
+from frontend.session.state.advisory_locks import lock_rows as advisory_rows
+from frontend.session.state.client import Client, clients_of
+from frontend.transaction.locks import UPDATE
+
+if TYPE_CHECKING:
+    from frontend.gateway.node_state import Gateway
+
+_WRITES, _DEFINES = "RowExclusiveLock", "AccessExclusiveLock"
+_OID_MAX = _XID_MASK = 0xFFFFFFFF
+
+
+def lock_rows(gateway: Gateway) -> Iterator[LockRow]:
+    """As in PostgreSQL, who waits for a row waits for the transaction that has it."""
+    yield from advisory_rows(gateway.locks)
+    claims = gateway.claims
+    open_clients = {id(client.block.transaction): client for client in clients_of(gateway) if client.block.transaction}
+    waited_for = set()
+    for client in open_clients.values():
+        transaction = client.block.transaction
+        assert transaction is not None
+        waiter = transaction.waiter
+        for key in dict.fromkeys(transaction.claimed):
+            if isinstance(key, int) and key <= _OID_MAX:  # others are advisory locks
+                lock = transaction.table_locks.get(key) if transaction.table_locks else None
+                mode = _DEFINES if claims.held.get(key) is transaction else _WRITES
+                yield _relation(key, client, lock.mode if lock is not None else mode)
+        if waiter is None:
+            continue
+        if isinstance(waiter.key, int):
+            mode = _DEFINES if waiter.strength == UPDATE else _WRITES
+            yield _relation(waiter.key, client, mode, waits_since=client.lock_wait.since_us)
+            continue
+        for other in claims.blockers(waiter.key, transaction, waiter.strength):
+            holder = open_clients.get(id(other))
+            if holder is not None:
+                waited_for.add(holder)
+                yield _transaction(holder, client, waits_since=client.lock_wait.since_us)
+    for client in waited_for:
+        yield _transaction(client, client)
+
+
+def _process(client: Client) -> int:
+    return client.connection.startup.process_id
+
+
+def _relation(oid: int, client: Client, mode: str, waits_since: int | None = None) -> LockRow:
+    process_id, database, is_granted = _process(client), client.who.database, waits_since is None
+    return LockRow("relation", database, None, None, None, process_id, mode, is_granted, waits_since, relation=oid)
+
+
+def _transaction(holder: Client, client: Client, *, waits_since: int | None = None) -> LockRow:
+    """A lock on the holder's transaction id."""
+    transaction = holder.block.transaction
+    assert transaction is not None
+    process_id, is_granted = _process(client), waits_since is None
+    mode = "ExclusiveLock" if is_granted else "ShareLock"
+    number = transaction.txid & _XID_MASK
+    return LockRow(
+        "transactionid", None, None, None, None, process_id, mode, is_granted, waits_since, transactionid=number
+    )
+
+
+def blocking(gateway: Gateway, process_id: int) -> list[int]:
+    """The sessions that one waits for."""
+    queues = gateway.locks.queues()
+    waiting = [ticket for ticket in queues if ticket.process_id == process_id]
+    found = {other.process_id for ticket in waiting for other in queues.before(ticket)}
+    clients = clients_of(gateway)
+    for client in clients:
+        transaction = client.block.transaction
+        if _process(client) == process_id and transaction is not None and transaction.waiter is not None:
+            ahead = {id(each) for each in gateway.claims.ahead_of(transaction.waiter)}
+            found |= {_process(each) for each in clients if id(each.block.transaction) in ahead}
+    return sorted(found)

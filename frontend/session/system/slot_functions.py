@@ -1,0 +1,222 @@
+"""PostgreSQL's functions on replication slots, as a session runs them (`frontend.sql.functions.replication_slots` has their SQL side).
+
+In a copy of the node they ask the node's session: what they do concerns everybody.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine, Sequence
+from functools import partial, wraps
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
+
+from frontend.access.memberships import is_superuser
+from frontend.errors import SqlError
+from frontend.evaluation.system_information import Steps
+from frontend.session.state.slots import LOOK_SECONDS
+from frontend.sql.executor.state import ELEMENT_BYTES, hold, size_of
+from frontend.stream import pgoutput
+from frontend.stream.cursors import format_lsn
+from frontend.stream.output_options import Option, OutputOptions, output_of
+from frontend.stream.privileges import Permission
+from frontend.stream.slots import Slot, lost, removed, require_database, snapshot_name
+from journal.log.lookup import position_after, position_behind
+from storage.before_images import HistoryRemoved
+from storage.catalog.objects import Role
+
+if TYPE_CHECKING:
+    from frontend.session.state.client import Client
+    from frontend.stream.slots import Slots
+
+EXPORTED_MAX = 100
+"""Snapshots that one transaction keeps open for import. Importing an older one counts as reading the past."""
+
+Result = TypeVar("Result")
+Arguments = ParamSpec("Arguments")
+ChangeRow = tuple[int, int, bytes]
+"""As pg_logical_slot_get_binary_changes returns it: LSN, transaction id (32 bits), message."""
+
+
+def _at_node(
+    method: Callable[Concatenate[SlotFunctions, Arguments], Steps[Result]],
+) -> Callable[Concatenate[SlotFunctions, Arguments], Steps[Result]]:
+    """In a copy of the node its session is asked."""
+
+    @wraps(method)
+    def steps(self: SlotFunctions, /, *arguments: Arguments.args, **named: Arguments.kwargs) -> Steps[Result]:
+        copy = self._client.replies.away
+        if copy is not None:
+            result: Result = copy.ask("wait", "at_slots", method.__name__, arguments, named)
+            return result
+        return (yield from self._client.tasks.in_node(method(self, *arguments, **named)))
+
+    return steps
+
+
+class SlotFunctions:
+    """Of one session; see `frontend.evaluation.system_information.ReplicationSlots`."""
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+        self._session = client.slots
+
+    def _require_permission(self) -> None:
+        """42501 unless the current role is for replication."""
+        context = self._client.context
+        role = context.authority.objects.get(context.role_oid)
+        if not (isinstance(role, Role) and (role.replication or is_superuser(context.authority, role.oid))):
+            raise SqlError(
+                "42501",
+                "permission denied to use replication slots",
+                detail="Only roles with the REPLICATION attribute may use replication slots.",
+            )
+
+    @property
+    def _slots(self) -> Slots:
+        return self._client.gateway.slots
+
+    def _awaited(self, work: Coroutine[Any, Any, Result]) -> Steps[Result]:
+        """The result of something asynchronous."""
+        tasks = self._client.tasks
+        is_waiting = False
+        task = self._client.connection.loop.create_task(work)
+        task.add_done_callback(lambda _: tasks.wake() if is_waiting else None)
+        try:
+            while not task.done():
+                is_waiting = True
+                yield LOOK_SECONDS
+                is_waiting = False
+        finally:
+            is_waiting = False
+            task.cancel()
+        return task.result()
+
+    def _usable(self, name: str) -> Slot:
+        """42704, 55000, 55006."""
+        slot = self._slots.require(name)
+        if slot.lost:
+            raise lost(slot)
+        self._slots.require_unused(slot, self._session.process_id)
+        return slot
+
+    @_at_node
+    def create(self, name: str, plugin: str, *, temporary: bool) -> Steps[int]:
+        """See `ReplicationSlots`."""
+        self._require_permission()
+        transaction = self._client.block.transaction
+        if transaction is not None and transaction.must_propose:
+            raise SqlError("25001", "cannot create logical replication slot in transaction that has performed writes")
+        return (yield from self._session.create(name, plugin, temporary=temporary)).lsn
+
+    @_at_node
+    def drop(self, name: str) -> Steps[None]:
+        """See `ReplicationSlots`."""
+        self._require_permission()
+        yield from self._session.drop(name)
+
+    @_at_node
+    def advance(self, name: str, lsn: int) -> Steps[int]:
+        """Skip everything before an LSN; returns where the slot is then."""
+        self._require_permission()
+        slot = self._slots.require(name)
+        if slot.lost:
+            raise SqlError("55000", f'replication slot "{name}" cannot be advanced', detail=f"{slot.lost}.")
+        if not lsn:
+            raise SqlError("XX000", "invalid target WAL LSN")
+        self._usable(name)
+        wanted = min(self._session.on_timeline(lsn), (yield from self._session.end()))
+        if wanted < slot.confirmed_lsn:
+            minimum = format_lsn(slot.confirmed_lsn)
+            raise SqlError("55000", f"cannot advance replication slot to {format_lsn(wanted)}, minimum is {minimum}")
+        yield from self._session.decided(partial(self._slots.move, slot, wanted, self._session.process_id))
+        self._client.context.audit("slot advanced", slot=name, lsn=format_lsn(wanted))
+        return wanted
+
+    @_at_node
+    def copy(self, source: str, name: str, plugin: str | None, temporary: bool | None) -> Steps[int]:
+        """A new slot where another one is; returns its LSN."""
+        self._require_permission()
+        slot = self._slots.require(source)
+        if slot.lost:
+            raise SqlError("55000", "cannot copy a replication slot that doesn't reserve WAL")
+        is_temporary = slot.is_temporary if temporary is None else temporary
+        point = yield from self._session.create(
+            name, slot.plugin if plugin is None else plugin, temporary=is_temporary, start=slot.confirmed_lsn
+        )
+        return point.lsn
+
+    @_at_node
+    def changes(
+        self, name: str, upto_lsn: int | None, count_max: int | None, options: Sequence[Option], *, consumes: bool
+    ) -> Steps[list[ChangeRow]]:
+        """The next transactions as pgoutput has them, a row a message; `consumes`: the slot goes on behind them."""
+        self._require_permission()
+        slot = self._usable(name)
+        require_database(slot, self._session.database)
+        output = output_of(options, name)
+        upto_lsn = None if upto_lsn is None else self._session.on_timeline(upto_lsn)
+        end = yield from self._session.end()
+        self._client.limits.refresh()
+        self._client.context.audit("stream", slot=name)
+        try:
+            rows, reached = yield from self._awaited(self._read(slot, end, upto_lsn, count_max or 0, output))
+        except (IndexError, HistoryRemoved) as error:
+            raise removed(slot.confirmed_lsn, f"{error}.") from None
+        if consumes and reached > slot.confirmed_lsn:
+            yield from self._session.decided(partial(self._slots.move, slot, reached, self._session.process_id))
+        return rows
+
+    async def _read(
+        self, slot: Slot, end: int, upto_lsn: int | None, count_max: int, options: OutputOptions
+    ) -> tuple[list[ChangeRow], int]:
+        """The rows, and the LSN behind the last transaction that was read; the slot's own if there was none but others' progress."""
+        tail = self._session.tail
+        context = self._client.context
+        permission = Permission(tail.view, slot.database, lambda: context.role_oid)
+        output = pgoutput.PgOutput(
+            options.publications,
+            binary=options.binary,
+            messages=options.messages,
+            newest=lambda: context.block.newest.catalog,
+            permission=permission,
+        )
+        rows: list[ChangeRow] = []
+        counters = self._slots.counters[slot.name]
+        reached, is_silent, used = slot.confirmed_lsn, True, 0
+        last = position_behind(tail.log, end) - 1
+        follower = tail.follow(position_behind(tail.log, slot.confirmed_lsn), slot.database, before_images=True)
+        try:
+            while follower.position <= last:
+                for part in await follower.next(LOOK_SECONDS):
+                    if part.position > last or (
+                        not part.number and upto_lsn is not None and part.commit_lsn >= upto_lsn
+                    ):
+                        return rows, slot.confirmed_lsn if is_silent else reached
+                    data = output.encode(part)
+                    counters.byte_count += len(data)
+                    for row in pgoutput.messages_of(data, part.txid & 0xFFFFFFFF):
+                        rows.append(row)
+                        used += size_of(row) + ELEMENT_BYTES
+                    hold(used)
+                    is_silent = is_silent and part.is_silent
+                    if part.more:
+                        continue
+                    reached = part.end_lsn
+                    counters.transaction_count += bool(data)
+                    if count_max and len(rows) >= count_max:
+                        return rows, reached
+        finally:
+            follower.close()
+        return rows, slot.confirmed_lsn if is_silent else reached
+
+    @_at_node
+    def export_snapshot(self) -> Steps[str]:
+        """A name of what this transaction reads, for SET TRANSACTION SNAPSHOT at any node."""
+        yield from self._session.end()
+        block = self._client.block
+        if block.savepoints:
+            raise SqlError("25001", "cannot export a snapshot from a subtransaction")
+        position = position_after(self._session.tail.log, block.current().snapshot) - 1
+        exported = self._session.database, position
+        if not block.is_past and exported not in block.exported:
+            block.exported, block.is_used = (*block.exported[-EXPORTED_MAX:], exported), True
+        return snapshot_name(position)

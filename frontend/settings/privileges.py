@@ -1,0 +1,49 @@
+"""Which parameters a role may see and set.
+
+Some tell about the machine and are shown only to those who have pg_read_all_settings; some change what others are to see (logs, for
+one) and are set only by superusers. Which ones they are is PostgreSQL's to say.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from frontend.errors import SqlError
+from frontend.settings.settings import TOKENS_VALID_FROM, TRACK_STATEMENTS, definitions, postgresql_fact
+from storage.catalog.objects import READ_ALL_SETTINGS_ROLE_OID
+
+if TYPE_CHECKING:
+    from frontend.access.privileges import Principal
+
+PROTECTED = frozenset({
+    "config_file", "data_directory", "dynamic_library_path", "external_pid_file", "hba_file", "ident_file", "jit_provider",
+    "krb_server_keyfile", "log_directory", "log_filename", "primary_conninfo", "session_preload_libraries",
+    "shared_preload_libraries", "ssl_ciphers", "ssl_dh_params_file", "ssl_ecdh_curve", "ssl_max_protocol_version",
+    "ssl_min_protocol_version", "ssl_passphrase_command", "unix_socket_directories",
+})  # fmt: skip
+"""PostgreSQL's parameters with the flag GUC_SUPERUSER_ONLY, in lower case."""
+
+
+def may_examine(principal: Principal, name: str) -> bool:
+    """Whether the role may see the parameter's value."""
+    return name.lower() not in PROTECTED or principal.has_rights_of(READ_ALL_SETTINGS_ROLE_OID)
+
+
+def require_examinable(principal: Principal, name: str) -> None:
+    """42501 unless the role may see the parameter's value."""
+    if not may_examine(principal, name):
+        raise SqlError(
+            "42501",
+            f'permission denied to examine "{definitions()[name.lower()].name}"',
+            detail='Only roles with privileges of the "pg_read_all_settings" role may examine this parameter.',
+        )
+
+
+def require_settable(principal: Principal, name: str) -> None:
+    """42501 for a parameter that is for superusers to set, where the role is none."""
+    fact = postgresql_fact(name.lower())
+    is_for_superusers = name.lower() in (TOKENS_VALID_FROM, TRACK_STATEMENTS) or (
+        fact is not None and fact["context"] in ("superuser", "superuser-backend")
+    )
+    if is_for_superusers and not principal.is_superuser:
+        raise SqlError("42501", f'permission denied to set parameter "{name}"')

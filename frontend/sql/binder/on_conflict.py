@@ -1,0 +1,209 @@
+"""ON CONFLICT: which unique indexes are meant, and what DO UPDATE computes."""
+
+from __future__ import annotations
+
+from dataclasses import fields
+from typing import Any
+
+from frontend.errors import SqlError, unsupported
+from frontend.sql.binder.assignments import bind_assignments
+from frontend.sql.binder.coercion import to_boolean
+from frontend.sql.binder.expressions import bind, check_collation
+from frontend.sql.binder.statement import Query
+from frontend.sql.binder.stored_expressions import row_namespace
+from frontend.sql.binder.write_targets import by_number, new_row_ids
+from frontend.sql.executor.dml_errors import no_arbiter
+from frontend.sql.parser import syntax
+from frontend.sql.plan import logical
+from frontend.sql.plan.required_privileges import RequiredRights
+from storage.catalog.objects import Constraint, Table
+
+Promises = tuple[tuple[logical.Expression, logical.Expression], ...]
+"""Pairs that must be equal when the statement runs: PostgreSQL infers the index then, when it knows the parameters."""
+
+
+def bind_on_conflict(
+    query: Query,
+    node: syntax.OnConflict,
+    table: Table,
+    name: str,
+    schema: str | None,
+    target: logical.WriteTarget,
+    rights: RequiredRights,
+) -> logical.OnConflict:
+    """The clause over the existing row (under the table's name or alias) and the proposed one (excluded).
+
+    Args:
+        schema: the table's, where the statement may name it by that; None with an alias.
+        rights: what the INSERT needs of the table; inferring an index reads its columns, DO UPDATE updates.
+    """
+    binding = query.binding
+    arbiters, promised = _infer(query, node, table, name, schema, target, rights)
+    existing = new_row_ids(query, table)
+    excluded = new_row_ids(query, table)
+    if node.assignments is None:
+        return logical.OnConflict(
+            arbiters=arbiters,
+            assignments=None,
+            where=None,
+            existing_ids=existing,
+            excluded_ids=excluded,
+            promised=promised,
+        )
+    query.namespace = [
+        row_namespace(query, "excluded", table.columns, by_number(table, excluded), rights=rights),
+        row_namespace(query, name, table.columns, by_number(table, existing), schema, table, rights),
+    ]
+    assigned = bind_assignments(query, table, name, node.assignments)
+    rights.letters.add("w")
+    rights.updated.update([number for number, _ in assigned.values])
+    if assigned.records:
+        raise unsupported("assignment of several columns from a sub-SELECT in ON CONFLICT DO UPDATE")
+    where = None
+    if node.where is not None:
+        with query.clause("WHERE"):
+            where = to_boolean(binding, bind(query, node.where), "WHERE")
+    return logical.OnConflict(
+        arbiters=arbiters,
+        assignments=assigned.values,
+        where=where,
+        existing_ids=existing,
+        excluded_ids=excluded,
+        promised=promised,
+    )
+
+
+def _infer(
+    query: Query,
+    node: syntax.OnConflict,
+    table: Table,
+    name: str,
+    schema: str | None,
+    target: logical.WriteTarget,
+    rights: RequiredRights,
+) -> tuple[tuple[int, ...], Promises]:
+    """OIDs of the indexes that the conflict target means, () for any; and what must hold of parameters for it. 42P10 where none fits."""
+    position = node.position or None
+    wanted = node.target
+    if wanted is None:
+        if node.assignments is not None:
+            raise SqlError(
+                "42601",
+                "ON CONFLICT DO UPDATE requires inference specification or constraint name",
+                hint="For example, ON CONFLICT (column_name).",
+                position=position,
+            )
+        return (), ()
+    if wanted.constraint is not None:
+        constraint = _unique_constraint(table, wanted.constraint)
+        for number in constraint.columns:
+            rights.select(number)
+        return (constraint.index,), ()
+    ids = by_number(table, target.row_ids)
+    query.namespace = [row_namespace(query, name, table.columns, ids, schema, table, rights)]
+    keys: list[logical.Expression] = []
+    for element in wanted.elements:
+        if element.collation:
+            check_collation(element.collation, element.position)
+        if element.opclass:
+            raise unsupported("an operator class in ON CONFLICT", position=element.position or None)
+        if element.descending or element.nulls_first is not None:
+            what = "ASC/DESC" if element.descending else "NULLS FIRST/LAST"
+            raise SqlError("42P10", f"{what} is not allowed in ON CONFLICT clause", position=position)
+        expression = element.expression
+        if expression is None:
+            assert element.name is not None
+            expression = syntax.ColumnReference(names=[element.name], position=wanted.position or element.position)
+        with query.clause("index expression"):
+            keys.append(bind(query, expression))
+    predicate = None
+    if wanted.where is not None:
+        with query.clause("index predicate"):
+            predicate = to_boolean(query.binding, bind(query, wanted.where), "WHERE")
+    fitting = [
+        bound
+        for bound in target.indexes
+        if bound.index.unique
+        and bound.index.valid
+        and all(any(_is_same(key, other) for key in keys) for other in bound.keys)
+        and all(any(_is_same(key, other) for other in bound.keys) for key in keys)
+    ]
+    promising = [
+        (bound.index.oid, promised)
+        for bound in fitting
+        if (promised := _implies(predicate, bound.predicate)) is not None
+    ]
+    found = tuple([oid for oid, promised in promising if not promised])
+    if found:
+        return found, ()
+    query.binding.compare_as_written((tuple(keys), predicate))
+    if not promising:
+        raise no_arbiter()
+    if len(promising) > 1:
+        raise unsupported("a parameter in ON CONFLICT … WHERE that chooses among several indexes", position=position)
+    return (promising[0][0],), promising[0][1]
+
+
+def _unique_constraint(table: Table, name: str) -> Constraint:
+    for constraint in table.constraints:
+        if constraint.name == name:
+            if constraint.kind in ("p", "u"):
+                return constraint
+            raise SqlError("42809", "constraint in ON CONFLICT clause has no associated index")
+    raise SqlError("42704", f'constraint "{name}" for table "{table.name}" does not exist')
+
+
+def _implies(given: logical.Expression | None, needed: logical.Expression | None) -> Promises | None:
+    """What must hold so that every conjunct of the index's predicate is a conjunct of the one given; None if that cannot be."""
+    if needed is None:
+        return ()
+    if given is None:
+        return None
+    promised: list[tuple[logical.Expression, logical.Expression]] = []
+    have = _conjuncts(given)
+    for item in _conjuncts(needed):
+        for candidate in have:
+            pairs: list[tuple[logical.Expression, logical.Expression]] = []
+            if _agree(candidate, item, pairs):
+                promised.extend(pairs)
+                break
+        else:
+            return None
+    return tuple(promised)
+
+
+def _agree(given: Any, needed: Any, pairs: list[tuple[logical.Expression, logical.Expression]]) -> bool:
+    """Whether two parts of expressions are the same, given what is put into `pairs`: (expression of parameters, constant)."""
+    if given == needed:
+        return True
+    if isinstance(given, tuple) and isinstance(needed, tuple):
+        return len(given) == len(needed) and all(
+            _agree(one, other, pairs) for one, other in zip(given, needed, strict=True)
+        )
+    if not isinstance(given, logical.Expression) or not isinstance(needed, logical.Expression):
+        return False
+    if isinstance(needed, logical.Constant) and _is_parameter(given):
+        pairs.append((given, needed))
+        return given.type == needed.type
+    return type(given) is type(needed) and all(
+        _agree(getattr(given, field.name), getattr(needed, field.name), pairs)
+        for field in fields(given)
+        if field.compare
+    )
+
+
+def _is_same(given: logical.Expression, needed: logical.Expression) -> bool:
+    pairs: list[tuple[logical.Expression, logical.Expression]] = []
+    return _agree(given, needed, pairs) and not pairs
+
+
+def _is_parameter(expression: logical.Expression) -> bool:
+    while isinstance(expression, logical.Cast):
+        expression = expression.operand
+    return isinstance(expression, logical.ParameterRef)
+
+
+def _conjuncts(expression: logical.Expression) -> tuple[logical.Expression, ...]:
+    if isinstance(expression, logical.BooleanOperation) and expression.operator == "and":
+        return tuple([part for item in expression.arguments for part in _conjuncts(item)])
+    return (expression,)

@@ -1,0 +1,145 @@
+"""Foreign keys of rows that a statement writes by the hundred: COPY, and INSERT of many rows.
+
+    rows ──add──▶ what they refer to, each once ──end of the statement, or COMMIT──▶ its parent is looked for, and locked
+
+`foreign_keys` does the same for single rows, and remembers each of them. Of a hundred thousand new rows most have a parent that others have, too, and only what has no parent needs a look at the rows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Sequence
+from functools import partial
+from itertools import islice
+from typing import TYPE_CHECKING, Any
+
+from frontend.sql.compiler import foreign_keys
+from frontend.sql.compiler.foreign_keys import CHUNK, EMPTY, Row, Yields
+from frontend.sql.executor.key_types import is_alike
+from frontend.transaction.transaction import KEY_SHARE
+from frontend.transaction.write_only_buffer import keep_readable
+from frontend.types import oids
+from storage.catalog.objects import Constraint, Table
+from storage.optimizations import ENABLED
+
+if TYPE_CHECKING:
+    from frontend.evaluation.context import Context
+    from frontend.sql.executor.state import ExecutionState
+    from frontend.sql.plan.logical import WriteTarget
+    from frontend.transaction.transaction import Transaction
+
+Values = tuple[Any, ...]
+
+_PLAIN = frozenset(
+    {
+        oids.BOOL, oids.INT2, oids.INT4, oids.INT8, oids.TEXT, oids.VARCHAR, oids.UUID, oids.DATE, oids.TIMESTAMP, oids.TIMESTAMPTZ,
+    }
+)  # fmt: skip
+"""Types of which equal values are equal in Python, and the same bytes of a key."""
+
+
+class NewReferences:
+    """What new rows of one table refer to by one foreign key. At COMMIT it stands among the `Deferred` checks.
+
+    Attributes:
+        values: what they refer to, with the number of the first row that does.
+    """
+
+    __slots__ = ("constraint", "places", "table", "values")
+
+    parent_side = False
+
+    def __init__(self, table: Table, constraint: Constraint) -> None:
+        self.table = table
+        self.constraint = constraint
+        self.places = [number - 1 for number in constraint.columns]
+        self.values: dict[Values, int] = {}
+
+    def missing(
+        self, transaction: Transaction, context: Context
+    ) -> Generator[list[Any], None, list[tuple[int, Values]]]:
+        """Lock all parents; returns the values that have none, with their rows' numbers. Raises KeyIsBusy."""
+        catalog = context.catalog
+        finder = foreign_keys.parent_finder(catalog, catalog.table(self.constraint.foreign_table), self.constraint)
+        found: list[tuple[int, Values]] = []
+        waiting = iter(self.values.items())
+        while some := list(islice(waiting, CHUNK)):
+            wanted = [(values, number) for values, number in some if None not in values]
+            keys = finder.find_each(transaction, [values for values, _ in wanted])
+            for key, (values, number) in zip(keys, wanted, strict=True):
+                if key is None:
+                    found.append((number, values))
+                else:
+                    transaction.lock(key, KEY_SHARE)
+            yield EMPTY
+        return found
+
+    def check(self, transaction: Transaction, context: Context) -> Yields:
+        """At COMMIT: 23503 where there is a row without its parent. Those that were written may be gone, or have other values."""
+        missing = yield from self.missing(transaction, context)
+        if missing:
+            for _ in keep_readable(transaction):
+                yield EMPTY
+        for _, values in missing:
+            for item in foreign_keys.children(transaction, context, self.table, self.constraint, values):
+                if item is not None:
+                    raise foreign_keys.no_parent(context, self.table, self.constraint, values)
+                yield EMPTY
+
+
+class Gathered:
+    """All foreign keys of the rows that one statement writes into a table."""
+
+    __slots__ = ("_count", "references")
+
+    def __init__(self, table: Table, constraints: Sequence[Constraint]) -> None:
+        self.references = [NewReferences(table, constraint) for constraint in constraints]
+        self._count = 0
+
+    def add(self, rows: Sequence[Row]) -> None:
+        """Rows that have been written. HOT."""
+        count = self._count
+        for references in self.references:
+            known = references.values
+            for number, values in enumerate(
+                zip(*[[row[place] for row in rows] for place in references.places], strict=True), count
+            ):
+                if values not in known:
+                    known[values] = number
+        self._count = count + len(rows)
+
+    def finish(self, state: ExecutionState) -> Yields:
+        """The end of the statement. Raises 23503 for the first row without a parent; KeyIsBusy."""
+        missing: list[tuple[int, int, Values]] = []
+        for place, references in enumerate(self.references):
+            if not references.values:
+                continue
+            if foreign_keys.is_deferred(references.constraint, state.constraints_deferred):
+                state.deferred.append(references)
+            else:
+                found = yield from references.missing(state.transaction, state.context)
+                missing += [(number, place, values) for number, values in found]
+        if missing:
+            _, place, values = min(missing, key=lambda one: one[:2])
+            references = self.references[place]
+            raise foreign_keys.no_parent(state.context, references.table, references.constraint, values)
+
+
+def gatherer(target: WriteTarget) -> Callable[[], Gathered] | None:
+    """What makes a `Gathered` for each statement that inserts into the table; None where its rows have to be looked at one by one."""
+    table = target.table
+    for constraint in target.checked_later:
+        if constraint.kind != "f" or not constraint.validated or constraint.match_full or not ENABLED.bulk_foreign_keys:
+            return None
+        parent = next((other for other in target.parents if other.oid == constraint.foreign_table), None)
+        types = [table.columns[number - 1].type for number in constraint.columns]
+        if parent is None or not _PLAIN.issuperset(types):
+            return None
+        if not all(map(is_alike, types, [parent.columns[number - 1].type for number in constraint.foreign_columns])):
+            return None
+    return partial(Gathered, table, target.checked_later)
+
+
+def finish_statement(state: ExecutionState, gathered: Sequence[Gathered]) -> Yields:
+    """Of all tables that the statement has written."""
+    for each in gathered:
+        yield from each.finish(state)

@@ -1,0 +1,476 @@
+"""INSERT, UPDATE, DELETE, MERGE: a pipeline whose consumer writes.
+
+Rows are written as they are found: scans read a `StatementView`, so writing cannot change what they find. The view also tells
+whether the statement has written a row already, through another match of a join or in another WITH query; as in PostgreSQL,
+only the first change takes effect. Foreign keys are checked when the statement ends: their work is queued for `finish_statement`.
+
+HOT PATH: `UPDATE t SET a = a + $1 WHERE id = $2` is one plain function: get, decode, copy, encode, put.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import nullcontext
+from functools import partial
+from itertools import islice
+from typing import Any
+
+from frontend.sql.compiler import bulk_foreign_keys, foreign_keys
+from frontend.sql.compiler.codegen import Binding, Scope
+from frontend.sql.compiler.pipeline import Consume, Needed, Pipeline, produced, references
+from frontend.sql.compiler.row_writer import row_writer
+from frontend.sql.executor import dml_errors, spilling
+from frontend.sql.plan import logical
+from frontend.transaction import locks
+from storage.optimizations import ENABLED
+
+BATCH_ROWS = 256
+
+
+def finish_statement(pipe: Pipeline) -> None:
+    """What comes after the last row: foreign keys."""
+    plans = pipe.plans
+    if plans.queue >= 0:
+        finish = pipe.module.bind(foreign_keys.finish_statement, "finish")
+        pipe.function.line(pipe.call(f"{finish}(state, {pipe.function.need('frame')}[{plans.queue}])"))
+    if plans.gathered >= 0:
+        finish = pipe.module.bind(bulk_foreign_keys.finish_statement, "finish")
+        pipe.function.line(pipe.call(f"{finish}(state, {pipe.function.need('frame')}[{plans.gathered}])"))
+
+
+def _queue(pipe: Pipeline) -> str:
+    """Source of the statement's list of foreign-key work."""
+    if pipe.plans.queue < 0:
+        pipe.plans.queue = pipe.module.slot("[]")
+    return f"{pipe.function.need('frame')}[{pipe.plans.queue}]"
+
+
+def _count(pipe: Pipeline, node: Any) -> bool:
+    """Whether this node's rows are the statement's (for the command tag), not those of a WITH query."""
+    return pipe.function.name == "run"
+
+
+def _by_column(assignments: Sequence[tuple[int, logical.Expression]]) -> list[tuple[int, logical.Expression]]:
+    """Return SET's assignments in the order in which PostgreSQL evaluates them."""
+    return sorted(assignments, key=lambda assignment: assignment[0])
+
+
+def _returned(pipe: Pipeline, node: Any, scope: Scope, row: str, consume: Consume) -> None:
+    """RETURNING: the expressions over the row as it was written."""
+    never = {*node.target.not_null, *node.target.table.row_key}
+    inner = dict(scope)
+    for place, identity in enumerate(node.target.row_ids):
+        if identity:
+            inner[identity] = Binding(f"{row}[{place}]", place + 1 not in never, row, place)
+    found = dict(scope)
+    for column, expression in zip(node.columns, node.returning, strict=True):
+        binding = pipe.value(expression, inner)
+        if not (binding.base or binding.code.isidentifier()):
+            name = pipe.module.fresh("x")
+            pipe.function.line(f"{name} = {binding.code}")
+            binding = Binding(name, binding.nullable)
+        found[column.id] = binding
+    consume(found)
+
+
+def _check_policies(
+    pipe: Pipeline,
+    target: logical.WriteTarget,
+    checks: tuple[logical.PolicyCheck, ...],
+    scope: Scope,
+    row: str,
+    ids: tuple[int, ...],
+    subject: str = "new row",
+) -> None:
+    """Row level security, asked of a row whose columns the checks know by `ids`. It goes before the constraints, and sees the
+    generated columns. `subject`: what messages call the row."""
+    if not checks:
+        return
+    function = pipe.function
+    inner = dict(scope)
+    for place, identity in enumerate(ids):
+        if identity:
+            inner[identity] = Binding(f"{row}[{place}]", True, row, place)
+    if not checks[0].exists:
+        for number, expression in target.generated:
+            function.line(f"{row}[{number - 1}] = {pipe.code(expression, inner)}")
+    for check in checks:
+        violation = partial(dml_errors.policy_violation, target.table.name, check.policy, check.exists, subject)
+        with function.block(f"if not ({pipe.test(check.condition, inner)}):"):
+            function.line(f"raise {pipe.module.bind(violation, 'violation')}()")
+
+
+# ── insert ──────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def produce_insert(pipe: Pipeline, node: logical.Insert, scope: Scope, needed: Needed, consume: Consume) -> None:
+    """Rows of the source, completed and stored; conflicting ones handled as ON CONFLICT says."""
+    function, module = pipe.function, pipe.module
+    writer = row_writer(node.target)
+    transaction, context = function.need("transaction"), function.need("context")
+    function.line("processed = 0")
+    listens = bool(node.target.checked_later)
+    links = module.bind(foreign_keys.Links(node.target, writer, None), "links") if listens else ""
+    used = references(node.values)
+    row = module.fresh("row")
+    # PostgreSQL has computed all of VALUES before it writes the first row, so that an error there comes before a constraint's.
+    gathers = isinstance(node.source, logical.Values) and node.source.repeated
+    rows = module.fresh("rows")
+    conflict = node.on_conflict
+    conflict_links = ""
+    if conflict is not None:
+        for parameter, constant in conflict.promised:
+            with function.block(f"if {pipe.code(parameter, scope)} != {pipe.code(constant, scope)}:"):
+                function.line(f"raise {module.bind(dml_errors.no_arbiter, 'no_arbiter')}()")
+        if conflict.assignments is not None:
+            changed = frozenset([number for number, _ in conflict.assignments])
+            conflict_links = _links(pipe, node.target, writer, changed, "key")
+
+    def built(inner: Scope) -> str:
+        parts = ["None" if value is None else pipe.code(value, inner) for value in node.values]
+        if not node.target.policies:
+            return f"[{', '.join(parts)}]"
+        function.line(f"{row} = [{', '.join(parts)}]")
+        _check_policies(pipe, node.target, node.target.policies, inner, row, node.target.row_ids)
+        return row
+
+    def store(inner: Scope) -> None:
+        if conflict is not None:
+            _insert_or_else(pipe, node, inner, row, conflict_links, listens, links, consume)
+            return
+        if listens:
+            function.line(f"key = {module.bind(writer.insert, 'insert')}({transaction}, {row}, {context})")
+            function.line(f"{_queue(pipe)}.append(({links}, key, None, {row}))")
+        else:
+            function.line(f"{module.bind(writer.insert, 'insert')}({transaction}, {row}, {context})")
+        function.line("processed += 1")
+        if node.columns:
+            _returned(pipe, node, {**scope, node.xmax_id: Binding("0", False)}, row, consume)
+
+    many = conflict is None and not node.columns and function.kind != "plain" and ENABLED.bulk_inserts
+    # Bulk checks assume that the new rows stay, which the foreign key actions of another modification may undo.
+    gatherer = bulk_foreign_keys.gatherer(node.target) if many and listens and pipe.plans.modifies_once else None
+    if many and (gatherer is not None or not listens):
+        _insert_in_batches(pipe, node, scope, used, built, gathers, gatherer)
+    elif gathers:
+        function.line(f"{rows} = []")
+        with function.grows(rows, f"{rows}[-1]", pipe.spilled(spilling.spill_rows, rows)):
+            pipe.produce(node.source, scope, used, lambda inner: function.line(f"{rows}.append({built(inner)})"))
+        with function.loop(row, rows):
+            store(scope)
+    else:
+
+        def each(inner: Scope) -> None:
+            function.line(f"{row} = {built(inner)}")
+            store(inner)
+
+        pipe.produce(node.source, scope, used, each)
+    if _count(pipe, node):
+        function.line("state.processed = processed")
+
+
+def _insert_in_batches(
+    pipe: Pipeline,
+    node: logical.Insert,
+    scope: Scope,
+    used: frozenset[int],
+    built: Callable[[Scope], str],
+    gathers: bool,
+    gatherer: Callable[[], bulk_foreign_keys.Gathered] | None,
+) -> None:
+    """INSERT without RETURNING and ON CONFLICT: rows are stored a few hundred at a time."""
+    function, module = pipe.function, pipe.module
+    insert = module.bind(row_writer(node.target).insert_many, "insert_many")
+    rows, batch, walker = module.fresh("rows"), module.fresh("batch"), module.fresh("w")
+    store = f"processed += {insert}(transaction, {batch}, context)"
+    if gatherer is not None:
+        if pipe.plans.gathered < 0:
+            pipe.plans.gathered = module.slot("[]")
+        gathered = module.fresh("gathered")
+        function.line(f"{gathered} = {module.bind(gatherer, 'gatherer')}()")
+        function.line(f"{function.need('frame')}[{pipe.plans.gathered}].append({gathered})")
+        store += f"; {gathered}.add({batch})"
+
+    def each(inner: Scope) -> None:
+        function.line(f"{rows}.append({built(inner)})")
+        if not gathers:
+            with function.block(f"if len({rows}) >= {BATCH_ROWS}:"):
+                function.line(f"{batch} = {rows}; {rows} = []")
+                function.line(store)
+
+    function.line(f"{rows} = []")
+    grows = function.grows(rows, f"{rows}[-1]", pipe.spilled(spilling.spill_rows, rows)) if gathers else nullcontext()
+    with grows:
+        pipe.produce(node.source, scope, used, each)
+    function.line(f"{walker} = iter({rows})")
+    with function.block(f"while {batch} := list({module.bind(islice, 'islice')}({walker}, {BATCH_ROWS})):"):
+        function.line(store)
+        function.tick()
+
+
+def _insert_or_else(
+    pipe: Pipeline,
+    node: logical.Insert,
+    scope: Scope,
+    row: str,
+    conflict_links: str,
+    listens: bool,
+    links: str,
+    consume: Consume,
+) -> None:
+    """ON CONFLICT: look for the colliding row first, then insert or update."""
+    function, module = pipe.function, pipe.module
+    writer, conflict = row_writer(node.target), node.on_conflict
+    assert conflict is not None
+    find = module.bind(writer.conflict_finder(conflict.arbiters), "find")
+    function.line(f"{module.bind(writer.prepare, 'prepare')}({row}, context)")
+    function.line(f"key = {find}(transaction, {row}, context)")
+    written = module.fresh("written")
+    function.line(f"{written} = None")
+    with function.block("if key is None:"):
+        function.line(f"key = {module.bind(writer.store, 'store')}(transaction, {row}, context)")
+        function.line(f"{written} = {row}")
+        if listens:
+            function.line(f"{_queue(pipe)}.append(({links}, key, None, {row}))")
+    if conflict.assignments is not None:
+        with function.block("else:"):
+            old, new = module.fresh("old"), module.fresh("new")
+            second_time = module.bind(dml_errors.second_time, "second_time")
+            function.line(f"if {pipe.reader()}.is_changed(key): raise {second_time}()")
+            changed = frozenset([number for number, _ in conflict.assignments])
+            if conflict.where is not None:  # the row is locked even if the condition is false
+                strength = locks.UPDATE if changed & writer.referable else locks.NO_KEY_UPDATE
+                function.line(f"transaction.lock_row(key, {strength}, 'block', {node.target.table.name!r})")
+            function.line(f"{old} = {module.bind(writer.decode, 'decode')}(transaction.get(key))")
+            inner = dict(scope)
+            for place, identity in enumerate(conflict.existing_ids):
+                if identity:
+                    inner[identity] = Binding(f"{old}[{place}]", True, old, place)
+            for place, identity in enumerate(node.target.row_ids):
+                if identity and identity not in inner:
+                    inner[identity] = Binding(f"{old}[{place}]", True, old, place)
+            for place, identity in enumerate(conflict.excluded_ids):
+                if identity:
+                    inner[identity] = Binding(f"{row}[{place}]", True, row, place)
+            condition = pipe.test(conflict.where, inner) if conflict.where is not None else "True"
+            with function.block(f"if {condition}:"):
+                _check_policies(pipe, node.target, conflict.existing_policies, scope, old, conflict.existing_ids)
+                function.line(f"{new} = {old}.copy()")
+                for number, expression in _by_column(conflict.assignments):
+                    function.line(f"{new}[{number - 1}] = {pipe.code(expression, inner)}")
+                _check_policies(pipe, node.target, conflict.updated_policies, scope, new, node.target.row_ids)
+                update = module.bind(writer.updater(changed), "update")
+                function.line(f"new_key = {update}(transaction, key, {old}, {new}, context)")
+                function.line(f"{written} = {new}")
+                if conflict_links:
+                    function.line(f"{_queue(pipe)}.append(({conflict_links}, new_key, {old}, {new}))")
+    with function.block(f"if {written} is not None:"):
+        function.line("processed += 1")
+        if node.columns:
+            # A new row is the one that was given, an updated one is another.
+            xmax = Binding(f"(0 if {written} is {row} else transaction.txid & 0xFFFFFFFF or 1)", False)
+            _returned(pipe, node, {**scope, node.xmax_id: xmax}, written, consume)
+
+
+def _links(
+    pipe: Pipeline, target: logical.WriteTarget, writer: Any, changed: frozenset[int] | None, old_key: str
+) -> str:
+    """Source of the foreign-key links that an update of `changed` (None: a delete) can touch; "" for none."""
+    links, again = (foreign_keys.Links(target, writer, changed, was_written=flag) for flag in (False, True))
+    if not again.concerned:
+        return ""
+    bind = partial(pipe.module.bind, hint="links")
+    if not again.follows_moves:
+        return bind(links)
+    return f"({bind(again)} if {pipe.reader()}.written({old_key}) else {bind(links)})"
+
+
+# ── update and delete ───────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def produce_update(pipe: Pipeline, node: logical.Update, scope: Scope, needed: Needed, consume: Consume) -> None:
+    """New values over old ones; a row that several source rows name is updated once, by the first."""
+    function, module = pipe.function, pipe.module
+    writer = row_writer(node.target)
+    changed = frozenset([number for number, _ in node.assignments])
+    update = module.bind(writer.updater(changed), "update")
+    transaction, context = function.need("transaction"), function.need("context")
+    key, old, new = module.fresh("key"), module.fresh("old"), module.fresh("new")
+    links = _links(pipe, node.target, writer, changed, key)
+    function.line("processed = 0")
+
+    def store(inner: Scope) -> None:
+        function.line(f"{new} = {old}.copy()")
+        for number, expression in _by_column(node.assignments):
+            function.line(f"{new}[{number - 1}] = {pipe.code(expression, inner)}")
+        _check_policies(pipe, node.target, node.target.policies, scope, new, node.target.row_ids)
+        stored = f"{update}({transaction}, {key}, {old}, {new}, {context})"
+        if links:
+            function.line(f"{_queue(pipe)}.append(({links}, {stored}, {old}, {new}))")
+        else:
+            function.line(stored)
+        function.line("processed += 1")
+        if node.columns:
+            _returned(pipe, node, inner, new, consume)
+
+    _modify(pipe, node, scope, references((node.assignments, node.returning)), (key, old), store)
+
+
+def produce_delete(pipe: Pipeline, node: logical.Delete, scope: Scope, needed: Needed, consume: Consume) -> None:
+    """Rows and their entries become tombstones."""
+    function, module = pipe.function, pipe.module
+    writer = row_writer(node.target)
+    delete = module.bind(writer.delete, "delete")
+    transaction, context = function.need("transaction"), function.need("context")
+    key, old = module.fresh("key"), module.fresh("old")
+    links = _links(pipe, node.target, writer, None, key)
+    function.line("processed = 0")
+
+    def store(inner: Scope) -> None:
+        function.line(f"{delete}({transaction}, {key}, {old}, {context})")
+        if links:
+            function.line(f"{_queue(pipe)}.append(({links}, {key}, {old}, None))")
+        function.line("processed += 1")
+        if node.columns:
+            _returned(pipe, node, inner, old, consume)
+
+    _modify(pipe, node, scope, references(node.returning), (key, old), store)
+
+
+def _modify(
+    pipe: Pipeline,
+    node: logical.Update | logical.Delete,
+    scope: Scope,
+    used: Needed,
+    names: tuple[str, str],
+    store: Consume,
+) -> None:
+    """Let `store` write each row of the source that the statement has not written yet. `names`: locals for key and row."""
+    function = pipe.function
+    key, old = names
+
+    def each(inner: Scope) -> None:
+        function.line(f"{key} = {inner[node.key_id].code}")
+        present = f"{key} is not None and " if inner[node.key_id].nullable else ""
+        with function.block(f"if {present}not {pipe.reader()}.is_changed({key}):"):
+            function.line(f"{old} = {inner[node.row_id].code}")
+            store(inner)
+
+    pipe.produce(node.source, scope, {node.key_id, node.row_id, *used}, each)
+    if _count(pipe, node):
+        function.line("state.processed = processed")
+
+
+# ── merge ───────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def produce_merge(pipe: Pipeline, node: logical.Merge, scope: Scope, needed: Needed, consume: Consume) -> None:
+    """Apply to each row of the source the first WHEN clause whose condition holds."""
+    function = pipe.function
+    function.need("transaction")
+    function.need("context")
+    row_ids = frozenset([identity for identity in node.target.row_ids if identity])
+    used = (references(node.actions) - row_ids) & produced(node.source)
+
+    def each(inner: Scope) -> None:
+        actions = _MergeActions(pipe, node, inner)
+        function.line(f"{actions.key} = {inner[node.key_id].code}; {actions.old} = {inner[node.row_id].code}")
+        with function.block(f"if {actions.key} is None:"):
+            actions.write([action for action in node.actions if not action.matched])
+        with function.block("else:"):
+            actions.write([action for action in node.actions if action.matched])
+
+    function.line("processed = 0")
+    pipe.produce(node.source, scope, {node.key_id, node.row_id, *used}, each)
+    if _count(pipe, node):
+        function.line("state.processed = processed")
+
+
+class _MergeActions:
+    """Writes what happens with one row; `scope` has the source's columns."""
+
+    def __init__(self, pipe: Pipeline, node: logical.Merge, scope: Scope) -> None:
+        self.pipe = pipe
+        self.function = pipe.function
+        self.target = node.target
+        self.writer = row_writer(node.target)
+        self.scope = scope
+        self.key, self.old, self.new = [pipe.module.fresh(name) for name in ("key", "old", "new")]
+        self.matched = dict(scope)
+        for place, identity in enumerate(node.target.row_ids):
+            if identity:
+                self.matched[identity] = Binding(f"{self.old}[{place}]", True, self.old, place)
+
+    def write(self, actions: Sequence[logical.MergeAction]) -> None:
+        """One after the other, until the condition of one holds."""
+        if not actions:
+            self.function.line("pass")
+            return
+        action, rest = actions[0], actions[1:]
+        if action.condition is None:
+            self._act(action)
+            return
+        scope = self.matched if action.matched else self.scope
+        with self.function.block(f"if {self.pipe.test(action.condition, scope)}:"):
+            self._act(action)
+        with self.function.block("else:"):
+            self.write(rest)
+
+    def _act(self, action: logical.MergeAction) -> None:
+        if action.kind == "nothing":
+            self.function.line("pass")
+            return
+        if action.kind == "insert":
+            self._insert(action)
+        else:
+            self._change(action)
+        self.function.line("processed += 1")
+
+    def _insert(self, action: logical.MergeAction) -> None:
+        function, module, new = self.function, self.pipe.module, self.new
+        parts = ["None" if value is None else self.pipe.code(value, self.scope) for value in action.values]
+        function.line(f"{new} = [{', '.join(parts)}]")
+        _check_policies(self.pipe, self.target, action.policies, self.scope, new, self.target.row_ids)
+        stored = f"{module.bind(self.writer.insert, 'insert')}(transaction, {new}, context)"
+        if self.target.checked_later:
+            links = module.bind(foreign_keys.Links(self.target, self.writer, None), "links")
+            stored = f"{_queue(self.pipe)}.append(({links}, {stored}, None, {new}))"
+        function.line(stored)
+
+    def _change(self, action: logical.MergeAction) -> None:
+        """UPDATE or DELETE of the row that matched."""
+        function, module, pipe = self.function, self.pipe.module, self.pipe
+        key, old, new, ids = self.key, self.old, self.new, self.target.row_ids
+        again = module.bind(dml_errors.merged_twice, "merged_twice")
+        function.line(f"if {pipe.reader()}.is_changed({key}): raise {again}()")
+        _check_policies(pipe, self.target, action.existing_policies, self.scope, old, ids, "target row")
+        if action.kind == "delete":
+            changed = None
+            stored = f"{module.bind(self.writer.delete, 'delete')}(transaction, {key}, {old}, context)"
+            queued = f"{key}, {old}, None"
+        else:
+            scope = dict(self.matched)
+            for column, record in action.records:
+                name = module.fresh("record")
+                function.line(f"{name} = {pipe.code(record, scope)}")
+                scope[column.id] = Binding(name, True)
+            function.line(f"{new} = {old}.copy()")
+            for number, expression in _by_column(action.assignments):
+                function.line(f"{new}[{number - 1}] = {pipe.code(expression, scope)}")
+            _check_policies(pipe, self.target, action.policies, self.scope, new, ids)
+            changed = frozenset([number for number, _ in action.assignments])
+            update = module.bind(self.writer.updater(changed), "update")
+            stored = f"new_key = {update}(transaction, {key}, {old}, {new}, context)"
+            queued = f"new_key, {old}, {new}"
+        function.line(stored)
+        links = _links(pipe, self.target, self.writer, changed, key)
+        if links:
+            function.line(f"{_queue(pipe)}.append(({links}, {queued}))")
+
+
+PRODUCERS: dict[type, Any] = {
+    logical.Insert: produce_insert,
+    logical.Update: produce_update,
+    logical.Delete: produce_delete,
+    logical.Merge: produce_merge,
+}

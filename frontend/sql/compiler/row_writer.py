@@ -1,0 +1,796 @@
+"""RowWriter: everything that writing one row of a table means, compiled once a table version.
+
+    insert   generated columns → NOT NULL (23502) → CHECK (23514) → duplicate reads (23505) → row → index entries
+    update   the same for what changed; a new primary key moves the row and all its entries
+    delete   row and entries become tombstones
+
+Used by INSERT, UPDATE, DELETE, foreign-key actions, COPY and index backfill, so that the layout of entries is in one place:
+
+    row      prefix(storage, 0) + primary key columns, or 8 bytes of a row id                  → msgpack array
+    entry    prefix(storage, index) + key columns with NULL markers [+ the row key's suffix]    → the row key's suffix
+             of an inverted index one for each item of the value: executor/gin.py
+
+The suffix is appended in non-unique indexes, and in unique ones where a part is NULL and NULLs are distinct: such entries never
+collide and are not checked at COMMIT. Deferrable unique constraints have entries as if they were not unique; their rows are looked at
+when the statement ends (`foreign_keys.py`). A plain UPDATE of columns that no foreign key could refer to is a non-key update.
+
+HOT PATH. The functions are generated source over `row`, a list by attribute number. Inserting a row of four columns costs
+3 µs beside the duplicate read (2.5 µs); `insert_many` leaves that read out where the keys cannot exist, 1 µs a row. Guarded by
+tests/frontend/bench_statements.py.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable, Sequence
+from functools import partial
+from struct import Struct
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from frontend.builtin.keywords import quote_identifier
+from frontend.errors import SqlError
+from frontend.sql.binder.stored_expressions import is_immutable
+from frontend.sql.compiler.codegen import Binding, Function, Module, Scope
+from frontend.sql.compiler.expressions import Expressions, is_atom
+from frontend.sql.compiler.pipeline import references
+from frontend.sql.executor import key_ranges
+from frontend.sql.executor.gin import entry_maker, index_classes
+from frontend.sql.plan import logical
+from frontend.transaction.transaction import (
+    DELETE,
+    ENTRY_DELETE,
+    ENTRY_PUT,
+    EXCLUSIVE,
+    INSERT,
+    KEY_UPDATE,
+    MOVED,
+    UNIQUE_DELETE,
+    UNIQUE_PUT,
+    UPDATE,
+)
+from frontend.types.registry import type_by_oid
+from storage.catalog.objects import Index, Table
+from storage.encoding.keys import KeyColumn, column_encoder, prefix, successor
+from storage.encoding.rows import heads_decoder, row_encoder, table_decoder
+from storage.optimizations import ENABLED
+
+if TYPE_CHECKING:
+    from frontend.evaluation.context import Context
+    from frontend.transaction.transaction import Transaction
+
+Row = list[Any]
+NewWrite = tuple[bytes, bytes, int]
+"""A key that nobody has written, its post-image, and the kind of the write."""
+
+Scanner = Callable[["Transaction", list[tuple[bytes, bytes]], "Context"], list[NewWrite]]
+"""(transaction, stored rows with their keys, context) → what is to be written for them, in their order."""
+
+WRITERS_MAX = 512
+_FREE_SCANS_MAX = 12
+"""Enough for a batch of random keys, in which about one key in each doubling is the smallest so far."""
+
+_ROW_ID = Struct(">IHQ")
+
+_AFTER_HOLDER = f"transaction.lock(key, {EXCLUSIVE}); "
+"""Source before an UPDATE is refused for a duplicate: another transaction may be deleting the row, and then there is nothing to update."""
+
+_writers: OrderedDict[tuple[int, ...], tuple[tuple[object, ...], RowWriter]] = OrderedDict()
+
+
+def index_columns(bound: logical.BoundIndex) -> list[KeyColumn]:
+    """How the key of an index is encoded."""
+    return [
+        KeyColumn(key.type, True, part.descending, part.nulls_first)
+        for key, part in zip(bound.keys, bound.index.key, strict=True)
+    ]
+
+
+def primary_columns(table: Table) -> list[KeyColumn]:
+    """How the primary key is encoded; empty for a table of hidden row ids."""
+    return [KeyColumn(table.columns[number - 1].type, nullable=False) for number in table.row_key]
+
+
+def row_writer(target: logical.WriteTarget) -> RowWriter:
+    """The writer of a table version; made once."""
+    parts: tuple[object, ...] = (target.table, *[bound.index for bound in target.indexes])
+    identity = tuple([id(part) for part in parts])
+    found = _writers.get(identity)
+    if found is not None:
+        _writers.move_to_end(identity)
+        return found[1]
+    writer = RowWriter(target)
+    _writers[identity] = (parts, writer)
+    if len(_writers) > WRITERS_MAX:
+        _writers.popitem(last=False)
+    return writer
+
+
+class RowWriter:
+    """Writes rows of one table.
+
+    Attributes:
+        prepare(row, context): fills in generated columns of a row (in place), checks NOT NULL and CHECK.
+        insert(transaction, row, context): prepare and store; returns the row's key. 23505 where a key exists.
+        store(transaction, row, context): the second half of `insert`.
+        delete(transaction, key, row): remove the row and its entries.
+        insert_many(transaction, rows, context, row_kind=INSERT): many rows; for COPY, bulk INSERT, and rewritten tables (MOVED).
+        decode: stored bytes → row.
+        referable: attribute numbers of the columns that a foreign key could refer to.
+    """
+
+    def __init__(self, target: logical.WriteTarget) -> None:
+        self.target = target
+        self.table = target.table
+        self.decode = table_decoder(target.table.columns)
+        self.primary = next((bound.index for bound in target.indexes if bound.index.holds_rows), None)
+        others = [bound for bound in target.indexes if not bound.index.holds_rows]
+        self.secondary = [bound for bound in others if bound.index.method != "gin"]
+        self.inverted = [bound for bound in others if bound.index.method == "gin"]
+        self.referable = frozenset(self.table.row_key).union(
+            *[
+                [part.number for part in bound.index.key]
+                for bound in self.secondary
+                if bound.index.exclusive and bound.predicate is None and all(part.number for part in bound.index.key)
+            ]
+        )
+        module = Module(plain=True)
+        source = _WriterSource(self, module)
+        source.write_prepare()
+        source.write_store()
+        source.write_delete()
+        source.write_insert_many()
+        names = module.execute(f"writer of {self.table.name}")
+        self.prepare: Callable[..., None] = names["prepare"]
+        self.store: Callable[..., bytes] = names["store"]
+        self.insert: Callable[..., bytes] = names["insert"]
+        self.delete: Callable[..., None] = names["delete"]
+        self.insert_many: Callable[..., int] = names["insert_many"]
+        self.source = module.source()
+        self._updaters: dict[frozenset[int], Callable[..., bytes]] = {}
+        self._conflicts: dict[tuple[int, ...], Callable[..., bytes | None]] = {}
+        self._entries: dict[int, Callable[..., tuple[bytes, bytes, bool] | None]] = {}
+        self._keys: Callable[..., bytes] | None = None
+
+    def updater(self, changed: frozenset[int]) -> Callable[..., bytes]:
+        """(transaction, key, old, new, context) → the row's key after it, for updates that assign these attributes."""
+        if not ENABLED.narrow_updates:
+            changed = frozenset([column.number for column in self.table.columns if not column.dropped])
+        found = self._updaters.get(changed)
+        if found is None:
+            module = Module(plain=True)
+            _WriterSource(self, module).write_update(changed)
+            found = self._updaters[changed] = module.execute(f"writer of {self.table.name}")["update"]
+        return found
+
+    def update(self, transaction: Transaction, key: bytes, old: Row, new: Row, context: Context | None = None) -> bytes:
+        """Replace a row whatever has changed in it."""
+        everything = frozenset([column.number for column in self.table.columns if not column.dropped])
+        return self.updater(everything)(transaction, key, old, new, context)
+
+    def conflict_finder(self, arbiters: tuple[int, ...]) -> Callable[..., bytes | None]:
+        """(transaction, row, context) → key of an existing row that collides in one of these unique indexes (none: any)."""
+        found = self._conflicts.get(arbiters)
+        if found is None:
+            module = Module(plain=True)
+            _WriterSource(self, module).write_conflict(arbiters)
+            found = self._conflicts[arbiters] = module.execute(f"writer of {self.table.name}")["conflict"]
+        return found
+
+    def entry_maker(self, index_oid: int) -> Callable[..., tuple[bytes, bytes, bool] | None]:
+        """(row, row key, context) → (entry key, value, whether unique) of one index, None where the predicate leaves it out.
+
+        What CREATE INDEX needs for its backfill: two equal keys of unique entries are a duplicate.
+        """
+        found = self._entries.get(index_oid)
+        if found is None:
+            module = Module(plain=True)
+            _WriterSource(self, module).write_entry(index_oid)
+            found = self._entries[index_oid] = module.execute(f"writer of {self.table.name}")["entry"]
+        return found
+
+    def scanner(self, index_oid: int | None) -> Scanner:
+        """What an index that is made (None: a table that is written anew) has for stored rows, some hundred at once."""
+        module = Module(plain=True)
+        _WriterSource(self, module).write_scanned(index_oid)
+        return module.execute(f"writer of {self.table.name}")["scanned"]  # type: ignore[no-any-return]
+
+    def items_maker(self, index_oid: int) -> Callable[..., list[bytes]]:
+        """(row, row key, context) → the keys of the row's entries in an inverted index; each has the row key's suffix for its value."""
+        module = Module(plain=True)
+        _WriterSource(self, module).write_items(index_oid)
+        return module.execute(f"writer of {self.table.name}")["items"]  # type: ignore[no-any-return]
+
+    # ── errors ─────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _names(self, context: Context | None) -> dict[str, str]:
+        found = context.catalog.objects.get(self.table.schema) if context is not None else None
+        return {"table": self.table.name, **({"schema": found.name} if found is not None else {})}
+
+    def not_null_violation(self, row: Row, context: Context | None) -> SqlError:
+        """23502 for the first column that may not be NULL."""
+        for number in sorted({*self.target.not_null, *self.table.row_key}):
+            if row[number - 1] is None:
+                column = self.table.columns[number - 1]
+                break
+        return SqlError(
+            "23502",
+            f'null value in column "{column.name}" of relation "{self.table.name}" violates not-null constraint',
+            detail=self._failing_row(row, context),
+            column=column.name,
+            **self._names(context),  # type: ignore[arg-type]
+        )
+
+    def check_violation(self, name: str, row: Row, context: Context | None) -> SqlError:
+        """23514."""
+        return SqlError(
+            "23514",
+            f'new row for relation "{self.table.name}" violates check constraint "{name}"',
+            detail=self._failing_row(row, context),
+            constraint=name,
+            **self._names(context),  # type: ignore[arg-type]
+        )
+
+    def deferrable_arbiter(self, index: str, context: Context | None) -> SqlError:
+        """55000: who may be in conflict is not known before COMMIT."""
+        return SqlError(
+            "55000",
+            "ON CONFLICT does not support deferrable unique constraints/exclusion constraints as arbiters",
+            constraint=index,
+            **self._names(context),  # type: ignore[arg-type]
+        )
+
+    def duplicate(
+        self, index: Index | None, names: str, types: Sequence[int], values: Sequence[Any], context: Context, key: bytes
+    ) -> SqlError:
+        """23505, because of what is stored under `key`."""
+        from frontend.access.privileges import may_tell
+
+        name = index.name if index is not None else f"{self.table.name}_pkey"
+        numbers = self.table.row_key if index is None else [part.number for part in index.key]
+        texts = ", ".join([value_text(kind, value, context) for kind, value in zip(types, values, strict=True)])
+        error = SqlError(
+            "23505",
+            f'duplicate key value violates unique constraint "{name}"',
+            detail=f"Key ({names})=({texts}) already exists."
+            if may_tell(context.principal, self.table, numbers)
+            else None,
+            constraint=name,
+            **self._names(context),  # type: ignore[arg-type]
+        )
+        error.rests_on = key
+        return error
+
+    def _failing_row(self, row: Row, context: Context | None) -> str | None:
+        """The values that the role may see; the columns are named where those are not all."""
+        from frontend.access.privileges import may_tell
+
+        live = [column for column in self.table.columns if not column.dropped]
+        told = live
+        if context is not None and not may_tell(context.principal, self.table, [0]):
+            told = [column for column in live if may_tell(context.principal, self.table, [column.number])]
+            if not told:
+                return None
+        texts = []
+        for column in told:
+            value = row[column.number - 1]
+            text = value_text(column.type, value, context)
+            texts.append(text if len(text.encode()) <= 64 else text.encode()[:64].decode(errors="ignore") + "...")
+        names = "" if told is live else f"({', '.join([column.name for column in told])}) = "
+        return f"Failing row contains {names}({', '.join(texts)})."
+
+
+def value_text(type_oid: int, value: Any, context: Context | None) -> str:
+    """A value as error details show it."""
+    if value is None:
+        return "null"
+    return type_by_oid(type_oid).output(value, context)  # type: ignore[arg-type]
+
+
+class _Moved(NamedTuple):
+    """The locals of an UPDATE that hold one index's entry before and after, and whether each must be unique."""
+
+    old: str
+    new: str
+    unique_old: str
+    unique_new: str
+
+
+class _WriterSource:
+    """Writes the functions of one writer."""
+
+    def __init__(self, writer: RowWriter, module: Module) -> None:
+        self.writer = writer
+        self.target = writer.target
+        self.table = writer.table
+        self.module = module
+        self.storage = self.table.storage
+
+    def _function(self, name: str, parameters: list[str]) -> Function:
+        return Function(self.module, name, parameters, "plain")
+
+    def _expressions(self, function: Function) -> Expressions:
+        from frontend.sql.compiler.plan import PlanCompiler
+
+        return Expressions(function, PlanCompiler(self.module, False))
+
+    def _scope(self, row: str, checked: bool) -> Scope:
+        never = {*self.target.not_null, *self.table.row_key} if checked else set()
+        return {
+            identity: Binding(f"{row}[{place}]", place + 1 not in never)
+            for place, identity in enumerate(self.target.row_ids)
+            if identity
+        }
+
+    # ── preparing ──────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _prepare(self, function: Function, row: str, changed: frozenset[int] | None) -> None:
+        """Generated columns, NOT NULL, CHECK; `changed` None: of a new row."""
+        expressions = self._expressions(function)
+        loose = self._scope(row, False)
+        touched = set(changed or ())
+        for number, expression in self.target.generated:
+            function.line(f"{row}[{number - 1}] = {expressions.code(expression, loose)}")
+            touched.add(number)
+        numbers = sorted({*self.target.not_null, *self.table.row_key})
+        if changed is not None:
+            numbers = [number for number in numbers if number in touched]
+        writer = self.module.bind(self.writer, "writer")
+        if numbers:
+            tests = " or ".join([f"{row}[{number - 1}] is None" for number in numbers])
+            function.line(f"if {tests}: raise {writer}.not_null_violation({row}, context)")
+        strict = self._scope(row, True)
+        changed_ids = {self.target.row_ids[number - 1] for number in touched}
+        for constraint, expression in self.target.checks:
+            used = references(expression)
+            # What was true stays true, if it was made sure of and depends on nothing but columns that keep their values.
+            holds = constraint.validated and changed is not None and used and not used & changed_ids
+            if holds and is_immutable(expression):
+                continue
+            with function.block(f"if {expressions.fails(expression, strict)}:"):
+                function.line(f"raise {writer}.check_violation({constraint.name!r}, {row}, context)")
+
+    def write_prepare(self) -> None:
+        function = self._function("prepare", ["row", "context=None"])
+        function.line("pass")
+        self._prepare(function, "row", None)
+        function.finish()
+
+    # ── keys ───────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _row_key(self, row: str, row_id: str = "transaction.next_row_id()") -> str:
+        """Source of the primary key's bytes, or those of a hidden row id."""
+        columns = primary_columns(self.table)
+        if not columns:
+            pack = self.module.bind(_ROW_ID.pack, "pack")
+            return f"{pack}({self.storage}, 0, {row_id})"
+        values = [f"{row}[{number - 1}]" for number in self.table.row_key]
+        packer = key_ranges.integer_packer(self.storage, columns[0]) if len(columns) == 1 else None
+        if packer is not None:
+            return f"{self.module.bind(packer[0], 'pack')}({self.storage}, 0, {values[0]} + {packer[1]})"
+        maker = self.module.bind(key_ranges.key_maker(prefix(self.storage, 0), columns), "make_key")
+        return f"{maker}({', '.join(values)})"
+
+    def _entry(
+        self, function: Function, bound: logical.BoundIndex, row: str, suffix: str, name: str
+    ) -> tuple[str, str, list[str]]:
+        """Code that sets `name` to the entry's key (None: not in a partial index); returns (unique test, predicate, values).
+
+        The unique test is source that is true where the entry must be unique ("" for never, "True" for always).
+        """
+        expressions = self._expressions(function)
+        scope = self._scope(row, True)
+        base = self.module.bind(prefix(self.storage, bound.index.index_id), "entries_at")
+        values: list[str] = []
+        tests: list[str] = []
+        codes: list[str] = []
+        for key, column in zip(bound.keys, index_columns(bound), strict=True):
+            binding = expressions.value(key, scope)
+            code = binding.code
+            if not is_atom(code):
+                variable = self.module.fresh("x")
+                function.line(f"{variable} = {code}")
+                code = variable
+            values.append(code)
+            if binding.nullable:
+                tests.append(f"{code} is not None")
+            codes.append(f"{self.module.bind(column_encoder(column), 'encode')}({code})")
+        text = " + ".join([base, *codes])
+        if not bound.index.exclusive:
+            function.line(f"{name} = {text} + {suffix}")
+            return "", "", values
+        if bound.index.nulls_not_distinct or not tests:
+            function.line(f"{name} = {text}")
+            return "True", "", values
+        unique = self.module.fresh("unique")
+        function.line(f"{unique} = {' and '.join(tests)}")
+        function.line(f"{name} = {text} if {unique} else {text} + {suffix}")
+        return unique, "", values
+
+    def _items(self, function: Function, bound: logical.BoundIndex, row: str) -> str:
+        """Name of the set of a row's entries in an inverted index, each without the suffix that it ends with."""
+        name = self.module.fresh("items")
+        make = self.module.bind(
+            entry_maker(self.storage, bound.index.index_id, index_classes(bound.index)), "entries_of"
+        )
+        if bound.predicate is not None:
+            function.line(f"{name} = set()")
+
+        def body() -> None:
+            expressions, scope = self._expressions(function), self._scope(row, True)
+            function.line(f"{name} = {make}({', '.join([expressions.code(key, scope) for key in bound.keys])})")
+
+        self._with_predicate(function, bound, row, body)
+        return name
+
+    def _duplicate(self, bound: logical.BoundIndex | None, values: list[str], row: str, key: str) -> str:
+        """Source that raises 23505, because of what is stored under the local `key`."""
+        writer = self.module.bind(self.writer, "writer")
+        if bound is None:
+            names = ", ".join([quote_identifier(self.table.columns[number - 1].name) for number in self.table.row_key])
+            types = tuple([self.table.columns[number - 1].type for number in self.table.row_key])
+            values = [f"{row}[{number - 1}]" for number in self.table.row_key]
+            index = self.writer.primary
+        else:
+            names = ", ".join(
+                [
+                    quote_identifier(self.table.columns[part.number - 1].name) if part.number else str(part.expression)
+                    for part in bound.index.key
+                ]
+            )
+            types = tuple([key.type for key in bound.keys])
+            index = bound.index
+        listed = f"({', '.join(values)},)"
+        bound_index = self.module.bind(index, "index") if index is not None else "None"
+        return f"raise {writer}.duplicate({bound_index}, {names!r}, {types!r}, {listed}, context, {key})"
+
+    # ── inserting ──────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def write_store(self) -> None:
+        encode = self.module.bind(row_encoder(self.table.columns), "encode_row")
+        for name in ("store", "insert"):
+            function = self._function(name, ["transaction", "row", "context=None"])
+            if name == "insert":
+                self._prepare(function, "row", None)
+            function.line(f"key = {self._row_key('row')}")
+            if self.table.row_key:
+                function.line(f"if transaction.find(key) is not None: {self._duplicate(None, [], 'row', 'key')}")
+            if self.writer.secondary or self.writer.inverted:
+                function.line("suffix = key[6:]")
+            puts: list[tuple[str, str, str]] = []
+            for bound in self.writer.secondary:
+                entry = self.module.fresh("entry")
+                self._with_predicate(function, bound, "row", partial(self._claim, function, bound, entry, puts))
+            function.line(f"transaction.put(key, {encode}(row), {INSERT})")
+            for entry, kind, partial_index in puts:
+                put = f"transaction.put({entry}, suffix, {kind})"
+                function.line(f"if {entry} is not None: {put}" if partial_index else put)
+            for bound in self.writer.inverted:
+                items = self._items(function, bound, "row")
+                function.line(f"for item in {items}: transaction.put(item + suffix, suffix, {ENTRY_PUT})")
+            function.finish("key")
+
+    def _with_predicate(
+        self, function: Function, bound: logical.BoundIndex, row: str, body: Callable[[], None]
+    ) -> None:
+        if bound.predicate is None:
+            body()
+            return
+        test = self._expressions(function).test(bound.predicate, self._scope(row, True))
+        with function.block(f"if {test}:"):
+            body()
+
+    def _claim(
+        self, function: Function, bound: logical.BoundIndex, entry: str, puts: list[tuple[str, str, str]]
+    ) -> None:
+        """The entry's key, and the duplicate read of a unique one."""
+        unique, _, values = self._entry(function, bound, "row", "suffix", entry)
+        if unique:
+            test = f"transaction.find({entry}) is not None"
+            if unique != "True":
+                test = f"{unique} and {test}"
+            function.line(f"if {test}: {self._duplicate(bound, values, 'row', entry)}")
+        kind = (
+            str(UNIQUE_PUT)
+            if unique == "True"
+            else f"{UNIQUE_PUT} if {unique} else {ENTRY_PUT}"
+            if unique
+            else str(ENTRY_PUT)
+        )
+        if bound.predicate is not None:
+            function.preamble.append(f"{entry} = None")
+            if unique not in ("", "True"):
+                function.preamble.append(f"{unique} = False")
+        puts.append((entry, kind, "" if bound.predicate is None else "partial"))
+
+    def write_conflict(self, arbiters: tuple[int, ...]) -> None:
+        """Key of the row that a new row collides with."""
+        function = self._function("conflict", ["transaction", "row", "context=None"])
+        rows_at = self.module.bind(prefix(self.storage, 0), "rows_at")
+        for bound in self.target.indexes:
+            index = bound.index
+            if not index.unique or (arbiters and index.oid not in arbiters):
+                continue
+            if not index.immediate:
+                # As in PostgreSQL, this is found only where no index before it knows the key.
+                function.line(
+                    f"raise {self.module.bind(self.writer.deferrable_arbiter, 'deferrable')}({index.name!r}, context)"
+                )
+                break
+            if index.holds_rows:
+                function.line(f"key = {self._row_key('row')}")
+                function.line("if transaction.find(key) is not None: return key")
+                continue
+
+            def look(bound: logical.BoundIndex = bound) -> None:
+                entry = self.module.fresh("entry")
+                unique, _, _ = self._entry(function, bound, "row", "b''", entry)
+                look_up = f"found = transaction.find({entry})"
+                function.line(look_up if unique == "True" else f"{look_up} if {unique} else None")
+                function.line(f"if found is not None: return {rows_at} + found")
+
+            self._with_predicate(function, bound, "row", look)
+        function.finish("None")
+
+    def write_entry(self, index_oid: int) -> None:
+        function = self._function("entry", ["row", "key", "context=None"])
+        bound = next(item for item in self.writer.secondary if item.index.oid == index_oid)
+        function.line("suffix = key[6:]")
+
+        def body() -> None:
+            unique, _, _ = self._entry(function, bound, "row", "suffix", "entry_key")
+            function.line(f"return entry_key, suffix, {unique or 'False'}")
+
+        self._with_predicate(function, bound, "row", body)
+        function.finish("None")
+
+    def write_items(self, index_oid: int) -> None:
+        function = self._function("items", ["row", "key", "context=None"])
+        bound = next(item for item in self.writer.inverted if item.index.oid == index_oid)
+        function.finish(f"[item + key[6:] for item in {self._items(function, bound, 'row')}]")
+
+    def write_scanned(self, index_oid: int | None) -> None:
+        """Rows stay as they are stored, and only what keys are made of is read."""
+        moves = index_oid is None
+        secondary = [bound for bound in self.writer.secondary if moves or bound.index.oid == index_oid]
+        inverted = [bound for bound in self.writer.inverted if moves or bound.index.oid == index_oid]
+        row_key = self.table.row_key if moves else ()
+        used = {identity for bound in (*secondary, *inverted) for identity in references((bound.keys, bound.predicate))}
+        wanted = {number for number, identity in enumerate(self.target.row_ids, 1) if identity in used} | set(row_key)
+        function = self._function("scanned", ["transaction", "pairs", "context=None"])
+        function.line("found = []; append = found.append")
+        decode = self.module.bind(heads_decoder(self.table.columns, wanted), "decode")
+        with function.block(f"for (key, value), row in zip(pairs, {decode}([value for _, value in pairs])):"):
+            if moves:
+                function.line(f"key = {self._row_key('row')}")
+                function.line(f"append((key, value, {MOVED}))")
+            self._append_entries(function, secondary, inverted)
+        function.finish("found")
+
+    def write_insert_many(self) -> None:
+        """Check a batch of rows and buffer it at once. `_DuplicateCheck` saves most reads of the storage view."""
+        if not self.table.row_key and not any(bound.index.exclusive for bound in self.writer.secondary):
+            self._write_insert_private()
+            return
+        encode = self.module.bind(row_encoder(self.table.columns), "encode_row")
+        function = self._function("insert_many", ["transaction", "rows", "context=None", f"row_kind={INSERT}"])
+        function.line("writes = transaction.writes; entries = {}")
+
+        def is_taken(key: str, index_id: int) -> str:
+            check = self.module.fresh("check")
+            end = self.module.bind(successor(prefix(self.storage, index_id)), "end")
+            function.preamble.append(f"{check} = {self.module.bind(_DuplicateCheck, 'Check')}(transaction, {end})")
+            return f"({key} in entries or (({key} < {check}.free or {key} in writes) and {check}.finds({key})))"
+
+        each = "row" if self.table.row_key else "row, row_id"
+        with function.block(
+            f"for {each} in {'rows' if self.table.row_key else 'zip(rows, transaction.row_ids(len(rows)))'}:"
+        ):
+            self._prepare(function, "row", None)
+            function.line(f"key = {self._row_key('row', 'row_id')}")
+            if self.table.row_key:
+                function.line(f"if {is_taken('key', 0)}: {self._duplicate(None, [], 'row', 'key')}")
+            if self.writer.secondary or self.writer.inverted:
+                function.line("suffix = key[6:]")
+            function.line(f"entries[key] = ({encode}(row), row_kind)")
+            for bound in self.writer.secondary:
+
+                def claim(bound: logical.BoundIndex = bound) -> None:
+                    entry = self.module.fresh("entry")
+                    unique, _, values = self._entry(function, bound, "row", "suffix", entry)
+                    if unique:
+                        known = is_taken(entry, bound.index.index_id)
+                        test = known if unique == "True" else f"{unique} and {known}"
+                        function.line(f"if {test}: {self._duplicate(bound, values, 'row', entry)}")
+                    kind = f"{UNIQUE_PUT} if {unique} else {ENTRY_PUT}" if unique else str(ENTRY_PUT)
+                    function.line(f"entries[{entry}] = (suffix, {kind})")
+
+                self._with_predicate(function, bound, "row", claim)
+            for bound in self.writer.inverted:
+                items = self._items(function, bound, "row")
+                function.line(f"for item in {items}: entries[item + suffix] = (suffix, {ENTRY_PUT})")
+        # A key deleted by this transaction before is no new key: its kinds must be composed.
+        with function.block("if writes and not writes.keys().isdisjoint(entries):"):
+            function.line("put = transaction.put")
+            function.line("for key, (value, kind) in entries.items(): put(key, value, kind)")
+        function.line("else: transaction.put_new(entries)")
+        function.finish("len(rows)")
+
+    def _write_insert_private(self) -> None:
+        """The same where all keys have new row ids, so that nobody has them."""
+        encode = self.module.bind(row_encoder(self.table.columns), "encode_row")
+        function = self._function("insert_many", ["transaction", "rows", "context=None", f"row_kind={INSERT}"])
+        function.line("found = []; append = found.append")
+        with function.block("for row, row_id in zip(rows, transaction.row_ids(len(rows))):"):
+            self._prepare(function, "row", None)
+            function.line(f"key = {self._row_key('row', 'row_id')}")
+            function.line(f"append((key, {encode}(row), row_kind))")
+            self._append_entries(function, self.writer.secondary, self.writer.inverted)
+        function.line("transaction.put_private(found)")
+        function.finish("len(rows)")
+
+    def _append_entries(
+        self, function: Function, secondary: list[logical.BoundIndex], inverted: list[logical.BoundIndex]
+    ) -> None:
+        """Code that appends the entries of `row`, whose key is `key`."""
+        if secondary or inverted:
+            function.line("suffix = key[6:]")
+        for bound in secondary:
+
+            def add(bound: logical.BoundIndex = bound) -> None:
+                entry = self.module.fresh("entry")
+                unique, _, _ = self._entry(function, bound, "row", "suffix", entry)
+                kind = f"{UNIQUE_PUT} if {unique} else {ENTRY_PUT}" if unique else str(ENTRY_PUT)
+                function.line(f"append(({entry}, suffix, {kind}))")
+
+            self._with_predicate(function, bound, "row", add)
+        for bound in inverted:
+            items = self._items(function, bound, "row")
+            function.line(f"for item in {items}: append((item + suffix, suffix, {ENTRY_PUT}))")
+
+    # ── deleting and updating ──────────────────────────────────────────────────────────────────────────────────────
+
+    def write_delete(self) -> None:
+        function = self._function("delete", ["transaction", "key", "row", "context=None"])
+        function.line(f"transaction.put(key, b'', {DELETE})")
+        if self.writer.secondary or self.writer.inverted:
+            function.line("suffix = key[6:]")
+        for bound in self.writer.inverted:
+            items = self._items(function, bound, "row")
+            function.line(f"for item in {items}: transaction.put(item + suffix, b'', {ENTRY_DELETE})")
+        for bound in self.writer.secondary:
+
+            def remove(bound: logical.BoundIndex = bound) -> None:
+                entry = self.module.fresh("entry")
+                unique, _, _ = self._entry(function, bound, "row", "suffix", entry)
+                kind = f"{UNIQUE_DELETE} if {unique} else {ENTRY_DELETE}" if unique else str(ENTRY_DELETE)
+                function.line(f"transaction.put({entry}, b'', {kind})")
+
+            self._with_predicate(function, bound, "row", remove)
+        function.finish("None")
+
+    def write_update(self, changed: frozenset[int]) -> None:
+        function = self._function("update", ["transaction", "key", "old", "new", "context=None"])
+        encode = self.module.bind(row_encoder(self.table.columns), "encode_row")
+        self._prepare(function, "new", changed)
+        touched = changed | {number for number, _ in self.target.generated}
+        # A row with a row id moves, too: whoever follows changes is told that the old key is gone.
+        moves = bool(touched & set(self.table.key_columns))
+        touched_ids = {self.target.row_ids[number - 1] for number in touched}
+        function.line("new_key = key")
+        if moves:
+            same = " and ".join([f"old[{number - 1}] == new[{number - 1}]" for number in self.table.key_columns])
+            with function.block(f"if not ({same}):"):
+                function.line(f"new_key = {self._row_key('new')}")
+                if self.table.row_key:
+                    duplicate = self._duplicate(None, [], "new", "new_key")
+                    function.line(
+                        f"if new_key != key and transaction.find(new_key) is not None: {_AFTER_HOLDER}{duplicate}"
+                    )
+
+        def concerned(indexes: list[logical.BoundIndex]) -> list[logical.BoundIndex]:
+            return [
+                bound
+                for bound in indexes
+                if moves or (references(bound.keys) | references(bound.predicate)) & touched_ids
+            ]
+
+        affected, inverted = concerned(self.writer.secondary), concerned(self.writer.inverted)
+        if affected or inverted:
+            function.line("old_suffix = key[6:]; suffix = new_key[6:]")
+        # Every duplicate read comes before the first write.
+        entries = [_Moved(*[self.module.fresh(word) for word in _Moved._fields]) for _ in affected]
+        for bound, names in zip(affected, entries, strict=True):
+            function.line(f"{names.old} = {names.new} = None; {names.unique_old} = {names.unique_new} = False")
+
+            def of_old(bound: logical.BoundIndex = bound, names: _Moved = names) -> None:
+                unique, _, _ = self._entry(function, bound, "old", "old_suffix", names.old)
+                function.line(f"{names.unique_old} = {unique or 'False'}")
+
+            def of_new(bound: logical.BoundIndex = bound, names: _Moved = names) -> None:
+                unique, _, values = self._entry(function, bound, "new", "suffix", names.new)
+                if unique:
+                    function.line(f"{names.unique_new} = {unique}")
+                    with function.block(f"if {names.new} != {names.old} and {names.unique_new}:"):
+                        function.line(
+                            f"if transaction.find({names.new}) is not None: {_AFTER_HOLDER}{self._duplicate(bound, values, 'new', names.new)}"
+                        )
+
+            self._with_predicate(function, bound, "old", of_old)
+            self._with_predicate(function, bound, "new", of_new)
+        kind = self._update_kind(touched)
+        if moves:
+            with function.block("if new_key != key:"):
+                function.line(f"transaction.put(key, b'', {DELETE})")
+                function.line(f"transaction.put(new_key, {encode}(new), {INSERT})")
+            function.line(f"else: transaction.put(key, {encode}(new), {kind})")
+        else:
+            function.line(f"transaction.put(key, {encode}(new), {kind})")
+        for names in entries:
+            old, new = names.old, names.new
+            with function.block(f"if {old} != {new}" + (" or new_key != key:" if moves else ":")):
+                removal = f"transaction.put({old}, b'', {UNIQUE_DELETE} if {names.unique_old} else {ENTRY_DELETE})"
+                function.line(f"if {old} is not None: {removal}")
+                addition = f"transaction.put({new}, suffix, {UNIQUE_PUT} if {names.unique_new} else {ENTRY_PUT})"
+                function.line(f"if {new} is not None: {addition}")
+        for bound in inverted:
+            self._move_items(function, bound)
+        function.finish("new_key")
+
+    def _move_items(self, function: Function, bound: logical.BoundIndex) -> None:
+        """What an UPDATE changes in an inverted index: the items that are gone and those that are new; all where the key is another."""
+        before, after = self._items(function, bound, "old"), self._items(function, bound, "new")
+        function.line(f"same = {before} & {after} if new_key == key else ()")
+        with function.block(f"for item in {before}:"):
+            function.line(f"if item not in same: transaction.put(item + old_suffix, b'', {ENTRY_DELETE})")
+        with function.block(f"for item in {after}:"):
+            function.line(f"if item not in same: transaction.put(item + suffix, suffix, {ENTRY_PUT})")
+
+    def _update_kind(self, touched: frozenset[int]) -> str:
+        """KEY_UPDATE where a column that a foreign key could refer to has really changed, else a non-key update."""
+        watched = sorted(self.writer.referable & touched)
+        if not watched:
+            return str(UPDATE)
+        same = " and ".join([f"old[{number - 1}] == new[{number - 1}]" for number in watched])
+        return f"{UPDATE} if {same} else {KEY_UPDATE}"
+
+
+class _DuplicateCheck:
+    """Looks for the keys of one batch in one table or unique index. It keeps nothing from one batch to the next.
+
+    Keys that are loaded in order lie beyond all stored ones, so one short scan proves that none of them is stored.
+
+    Attributes:
+        free: the snapshot has no key from here to the end of the table or index.
+    """
+
+    __slots__ = ("_scans_left", "_transaction", "free")
+
+    def __init__(self, transaction: Transaction, end: bytes) -> None:
+        self._transaction = transaction
+        self._scans_left = _FREE_SCANS_MAX if ENABLED.bulk_unique_checks else 0
+        self.free = end
+
+    def finds(self, key: bytes) -> bool:
+        """Tell whether the transaction sees `key`. Raises KeyIsBusy if another transaction is writing it."""
+        transaction = self._transaction
+        if self._scans_left and key < self.free and key not in transaction.writes:
+            # The scan is no part of a serializable read set: COMMIT checks the inserted keys themselves.
+            scan = transaction.store.scan(key, self.free, transaction.snapshot)
+            if not scan.fetch(1) and scan.done:
+                self._scans_left -= 1
+                self.free = key
+                return False
+            self._scans_left = 0
+        return transaction.find(key) is not None
+
+
+def expression_function(expression: logical.Expression, *columns: logical.ColumnRef) -> Callable[..., Any]:
+    """A function that evaluates an expression; it takes the context, and a value for each of the expression's columns."""
+    from frontend.sql.compiler.plan import PlanCompiler
+
+    module = Module(plain=True)
+    scope = {column.id: Binding(module.fresh("v")) for column in columns}
+    function = Function(module, "evaluate", ["context", *[each.code for each in scope.values()]], "plain")
+    result = Expressions(function, PlanCompiler(module, False)).code(expression, scope)
+    function.finish(result)
+    return module.execute("expression")["evaluate"]  # type: ignore[no-any-return]

@@ -1,0 +1,127 @@
+"""REINDEX and CLUSTER.
+
+REINDEX INDEX and REINDEX TABLE rebuild indexes from the table's rows, which repairs what `boreal verify` finds. With
+CONCURRENTLY only an invalid index is built (index_jobs.py). Indexes do not bloat, so the other forms only check their
+arguments.
+
+Rows can have no other order than that of their primary key: CLUSTER on it moves them under a key that came after them. What CLUSTER remembers of a table, and pg_index shows, is kept.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from frontend.access.privileges import not_owner
+from frontend.errors import SqlError
+from frontend.sql.ddl import names, table_rewrite
+from frontend.sql.ddl.indexes import renew
+from frontend.sql.ddl.storage_options import own_index, require_valid
+from frontend.sql.ddl.utility_options import boolean_option
+from storage.catalog.objects import Index, Table
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from frontend.sql.ddl.environment import DdlEnvironment, Steps, Work
+    from frontend.sql.parser import syntax_upkeep
+    from frontend.sql.parser.syntax import Option
+
+
+def reindex(environment: DdlEnvironment, node: syntax_upkeep.Reindex) -> Steps:
+    """REINDEX."""
+    for option in node.options:
+        if option.name in ("verbose", "concurrently"):
+            boolean_option(option.name, option.value)
+        elif option.name == "tablespace":
+            if option.value != "pg_default":
+                raise SqlError("42704", f'tablespace "{option.value}" does not exist')
+        else:
+            message = f'unrecognized REINDEX option "{option.name}"'
+            raise SqlError("42601", message, position=option.position or None)
+    principal, database = environment.context.principal, environment.draft.catalog.database
+    if node.relation is not None:
+        yield from _reindex_relation(environment, node)
+    elif node.kind == "system" and node.concurrently:
+        raise SqlError("0A000", "cannot reindex system catalogs concurrently")
+    elif node.kind == "schema":
+        schema = names.find_schema(environment, node.name or "")
+        if not principal.owns(schema):
+            raise not_owner("schema", schema.name)
+    else:
+        if node.name is not None and node.name != environment.context.database_name:
+            raise SqlError("0A000", "can only reindex the currently open database")
+        if not principal.owns(database):
+            raise not_owner("database", environment.context.database_name)
+    return "REINDEX"
+
+
+def _reindex_relation(environment: DdlEnvironment, node: syntax_upkeep.Reindex) -> Work:
+    assert node.relation is not None
+    names.refuse_system_relation(environment, node.relation, "REINDEX")
+    found = names.require_relation(environment, node.relation)
+    wanted = Index if node.kind == "index" else Table
+    if not isinstance(found, wanted):
+        article = "an index" if node.kind == "index" else "a table or materialized view"
+        raise SqlError("42809", f'"{found.name}" is not {article}')
+    names.require_owner(environment, found)
+    if isinstance(found, Table) and not found.indexes:
+        concurrently = " that can be reindexed concurrently" if node.concurrently else " to reindex"
+        environment.context.notice("00000", f'table "{found.name}" has no indexes{concurrently}')
+    indexes = [found] if isinstance(found, Index) else environment.draft.catalog.indexes_of(found)
+    for index in indexes:
+        if index.valid and (node.concurrently or index.holds_rows):
+            continue
+        if node.concurrently and isinstance(found, Table):
+            name = f"{names.schema_of(environment, index).name}.{index.name}"
+            message = f'cannot reindex invalid index "{name}" concurrently, skipping'
+            environment.context.notice("0A000", message, severity="WARNING")
+        else:
+            yield from renew(environment, index.oid, concurrently=node.concurrently)
+
+
+def cluster(environment: DdlEnvironment, node: syntax_upkeep.Cluster) -> Steps:
+    """CLUSTER."""
+    _check_verbose(node.options)
+    if node.relation is None:
+        for item in [*environment.draft.catalog.objects.values()]:
+            if isinstance(item, Table) and environment.context.principal.owns(item):
+                yield from _put_in_order(environment, item)
+        return "CLUSTER"
+    table = names.require_relation(environment, node.relation)
+    if not isinstance(table, Table):
+        raise SqlError("42809", f'"{table.name}" is not a table or materialized view')
+    names.require_owner(environment, table)
+    if node.index is None:
+        if environment.draft.catalog.objects.get(table.clustered_on) is None:
+            raise SqlError("42704", f'there is no previously clustered index for table "{table.name}"')
+        yield from _put_in_order(environment, table)
+        return "CLUSTER"
+    index = own_index(environment, table, node.index)
+    if index.method != "btree":
+        message = f'cannot cluster on index "{index.name}" because access method does not support clustering'
+        raise SqlError("0A000", message)
+    if index.predicate is not None:
+        raise SqlError("0A000", f'cannot cluster on partial index "{index.name}"')
+    require_valid(index)
+    table = msgspec.structs.replace(table, clustered_on=index.oid)
+    environment.draft.put(table)
+    yield from _put_in_order(environment, table)
+    return "CLUSTER"
+
+
+def _put_in_order(environment: DdlEnvironment, table: Table) -> Work:
+    """Write a table anew under its primary key, if it is clustered on one that is beside its rows."""
+    if table.row_key or table.primary_key is None or table.primary_key.index != table.clustered_on:
+        return
+    names.require_no_pending(environment, table, "CLUSTER")
+    yield from table_rewrite.cluster_on_primary_key(environment, table)
+
+
+def _check_verbose(options: Sequence[Option]) -> None:
+    for option in options:
+        if option.name != "verbose":
+            message = f'unrecognized CLUSTER option "{option.name}"'
+            raise SqlError("42601", message, position=option.position or None)
+        boolean_option(option.name, option.value)

@@ -1,0 +1,423 @@
+"""What definitions do to rows: building indexes, checking constraints, rewriting tables.
+
+Everything is a scan in slices over the transaction's own view of the table, its uncommitted rows included. The scanned range
+is put among what COMMIT checks (`Transaction.ranges`), because a row that another transaction commits after this one's
+snapshot would otherwise be missed: such a commit makes this transaction fail with 40001, instead of anybody waiting. In the
+other direction a transaction that planned with the old definition depends on its version and fails with OC001.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterator, Sequence
+from operator import itemgetter
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from frontend.builtin.keywords import quote_identifier
+from frontend.errors import SqlError
+from frontend.sql.binder.statement import Query, StatementBinding
+from frontend.sql.binder.write_targets import bind_write_target, new_row_ids
+from frontend.sql.compiler.foreign_keys import parent_finder
+from frontend.sql.compiler.row_writer import RowWriter, value_text
+from frontend.sql.ddl import expressions, names
+from frontend.sql.ddl.sorted_writes import DuplicateKey, SortedWrites
+from frontend.sql.executor.key_types import in_parent_types
+from frontend.sql.system_catalog import registry
+from frontend.transaction.transaction import ENTRY_PUT, MOVED
+from frontend.types.registry import type_by_oid
+from storage.catalog.objects import Column, Constraint, Index, Table, is_temporary
+from storage.encoding import keys
+from storage.encoding.rows import table_decoder
+from storage.optimizations import ENABLED
+
+if TYPE_CHECKING:
+    from frontend.evaluation.context import Context
+    from frontend.sql.compiler.row_writer import NewWrite, Scanner
+    from frontend.sql.ddl.environment import Batch, DdlEnvironment, Work
+    from frontend.transaction.transaction import Transaction
+
+CHUNK_ROWS = 256
+PRESENT_MAX = 100_000
+"""Referenced keys that the validation of a foreign key remembers having found."""
+
+Row = list[Any]
+
+_kind = itemgetter(2)
+
+
+def table_writer(environment: DdlEnvironment, table: Table) -> RowWriter:
+    """What writes rows of the table as the draft defines it."""
+    binding = StatementBinding(environment.draft.catalog, expressions.STORED_PATH, registry, environment.context)
+    return RowWriter(bind_write_target(binding, table, new_row_ids(Query(binding), table)))
+
+
+class RowSink:
+    """Stores complete rows in a table that this transaction has made.
+
+    Attributes:
+        count: rows stored.
+    """
+
+    def __init__(self, environment: DdlEnvironment, table: Table) -> None:
+        self._environment = environment
+        self._writer = table_writer(environment, table)
+        self.count = 0
+
+    def insert(self, row: Row) -> None:
+        """Store one row, by attribute number."""
+        self._writer.insert(self._environment.transaction, row, self._environment.context)
+        self.count += 1
+
+    def insert_many(self, rows: Sequence[Sequence[Any]]) -> None:
+        """The same for some hundred, where nobody asks which of them is at fault."""
+        environment = self._environment
+        self.count += self._writer.insert_many(environment.transaction, [*map(list, rows)], environment.context)
+
+
+def _stored_rows(environment: DdlEnvironment, table: Table) -> Iterator[list[tuple[bytes, bytes]]]:
+    """All rows of the table in chunks, each with its key; what others write meanwhile will be a conflict."""
+    transaction = environment.transaction
+    assert not transaction.unread, "the statement has written rows that it said it would not read"
+    low = keys.prefix(table.storage, 0)
+    high = keys.successor(low)
+    if (low, high) not in transaction.ranges:
+        transaction.ranges.append((low, high))
+    scan = transaction.scan(low, high)
+    while not scan.done:
+        yield scan.fetch(CHUNK_ROWS)
+
+
+def table_rows(environment: DdlEnvironment, table: Table) -> Iterator[list[tuple[bytes, Row]]]:
+    """The same with their values."""
+    decode = table_decoder(table.columns)
+    for pairs in _stored_rows(environment, table):
+        yield [(key, decode(value)) for key, value in pairs]
+
+
+_YIELD: Batch = []
+
+
+# ── indexes ─────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def build_index(environment: DdlEnvironment, table: Table, index: Index) -> Work:
+    """The entries of a new index for all rows; 23505 where a unique one meets two equal keys, 23502 where a primary key meets NULL."""
+    writes = SortedWrites(
+        environment.transaction,
+        is_unread=(index.exclusive or not index.unique) and not is_temporary(table.oid),  # else it is looked at below
+        may_collide=index.unique,
+    )
+    scanner = table_writer(environment, table).scanner(index.oid)
+    nulls: list[bytes] = []  # the first row that a primary key cannot have
+
+    def scan(transaction: Transaction, pairs: list[tuple[bytes, bytes]], context: Context) -> list[NewWrite]:
+        found = scanner(transaction, pairs, context)
+        if index.primary and not nulls and ENTRY_PUT in map(_kind, found):
+            nulls.append(pairs[[*map(_kind, found)].index(ENTRY_PUT)][1])
+        return found
+
+    yield from _write_scanned(environment, table, table, scan, writes)
+    yield from _check_distinct(environment, table, index)
+    if nulls:  # PostgreSQL tells of duplicates first
+        row = table_decoder(table.columns)(nulls[0])
+        number = min([part.number for part in index.key if row[part.number - 1] is None])
+        raise contains_null(environment, table, table.columns[number - 1])
+
+
+def _write_scanned(
+    environment: DdlEnvironment, before: Table, after: Table, scan: Scanner, writes: SortedWrites
+) -> Work:
+    """Write what `scan` makes of all rows of `before`: entries of a new index of `after`, or all of its rows."""
+    transaction, context = environment.transaction, environment.context
+    try:
+        for pairs in _stored_rows(environment, before):
+            for _ in writes.add(scan(transaction, pairs, context)):
+                yield _YIELD
+            yield _YIELD
+        for _ in writes.write():
+            yield _YIELD
+    except DuplicateKey as duplicate:
+        key, value, _ = duplicate.write
+        indexes = environment.draft.catalog.indexes_of(after)
+        index = next(
+            index for index in indexes if keys.prefix(after.storage, index.index_id) == key[: keys.PREFIX_LENGTH]
+        )
+        row_key = keys.prefix(after.storage, 0) + value
+        stored = value if index.holds_rows else duplicate.others.get(row_key) or transaction.get(row_key)
+        raise not_unique(environment, after, index, table_decoder(after.columns)(stored or b"")) from None
+
+
+def _check_distinct(environment: DdlEnvironment, table: Table, index: Index) -> Work:
+    """23505 where rows share a key of a deferrable unique constraint, whose entries do not tell by themselves."""
+    if index.exclusive or not index.unique:
+        return
+    transaction, decode = environment.transaction, table_decoder(table.columns)
+    low = keys.prefix(table.storage, index.index_id)
+    scan = transaction.scan(low, keys.successor(low))
+    last = b""
+    while not scan.done:
+        for entry, suffix in scan.fetch(CHUNK_ROWS):
+            key = entry[: -len(suffix)]
+            if key == last:
+                row = decode(transaction.get(keys.prefix(table.storage, 0) + suffix) or b"")
+                if index.nulls_not_distinct or all(row[part.number - 1] is not None for part in index.key):
+                    raise not_unique(environment, table, index, row)
+            last = key
+        yield _YIELD
+
+
+def entries_maker(
+    environment: DdlEnvironment, table: Table, index: Index
+) -> Callable[[Row, bytes], list[tuple[bytes, bytes, bool]]]:
+    """(row, its key) → key, value, and whether it must be unique, of each of the row's entries in an index."""
+    writer, context = table_writer(environment, table), environment.context
+    if index.method == "gin":
+        items_of = writer.items_maker(index.oid)
+        return lambda row, key: [(entry, key[keys.PREFIX_LENGTH :], False) for entry in items_of(row, key, context)]
+    entry_of = writer.entry_maker(index.oid)
+
+    def entries(row: Row, key: bytes) -> list[tuple[bytes, bytes, bool]]:
+        entry = entry_of(row, key, context)
+        return [] if entry is None else [entry]
+
+    return entries
+
+
+def index_key_text(environment: DdlEnvironment, table: Table, index: Index, row: Row) -> str:
+    """Format the row's key in an index as error messages do: `(a, lower(b))=(1, x)`."""
+    labels: list[str] = []
+    texts: list[str] = []
+    expression_texts = [part.expression for part in index.key if part.expression is not None]
+    computed = (
+        iter(expressions.row_function(environment, expression_texts, table)(row)) if expression_texts else iter(())
+    )
+    for part in index.key:
+        if part.expression is None:
+            labels.append(quote_identifier(table.columns[part.number - 1].name))
+            value = row[part.number - 1]
+        else:
+            labels.append(part.expression)
+            value = next(computed)
+        texts.append(value_text(part.type, value, environment.context))
+    return f"({', '.join(labels)})=({', '.join(texts)})"
+
+
+def not_unique(environment: DdlEnvironment, table: Table, index: Index, row: Row) -> SqlError:
+    """23505 for a row whose key another one has."""
+    return SqlError(
+        "23505",
+        f'could not create unique index "{index.name}"',
+        detail=f"Key {index_key_text(environment, table, index, row)} is duplicated.",
+        schema=names.schema_of(environment, table).name,
+        table=table.name,
+        constraint=index.name,
+    )
+
+
+# ── rewriting ───────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def in_new_storage(environment: DdlEnvironment, table: Table, *, only_moves: bool = False) -> Table:
+    """The table with a new, empty storage for `rewrite_rows`. Consumers of the change stream take its rows for what they have already,
+    unless this transaction has changed some of them: then it is a new generation.
+
+    Args:
+        only_moves: PostgreSQL writes nothing anew here, so that an index which nobody could build stays as it is.
+    """
+    low = keys.prefix(table.storage, 0)
+    writes = environment.transaction.writes
+    changed = any(kind != MOVED and key.startswith(low) for key, (_, kind) in writes.items())
+    storage = environment.draft.new_storage_id(table.oid)
+    _complete_indexes(environment, table, only_moves)
+    return msgspec.structs.replace(table, storage=storage, generation=table.generation + changed)
+
+
+def under_primary_key(environment: DdlEnvironment, table: Table) -> tuple[Table] | tuple[Table, Index]:
+    """What has to be put into the draft for a table with a new, empty storage, so that it keeps its rows under its primary key if it has one."""
+    if table.primary_key is None or table.row_key:
+        return (table,)
+    if not ENABLED.clustered_keys:  # the caller may have returned the index's id for reuse
+        return (msgspec.structs.replace(table, next_index_id=table.next_index_id + 1),)
+    index = environment.draft.catalog.index(table.primary_key.index)
+    return (
+        msgspec.structs.replace(table, row_key=table.primary_key.columns),
+        msgspec.structs.replace(index, index_id=0, holds_rows=True, primary_beside=False),
+    )
+
+
+def cluster_on_primary_key(environment: DdlEnvironment, table: Table) -> Work:
+    """Rewrite a table whose primary key is a separate index, so that its rows are stored under that key."""
+    records = under_primary_key(environment, in_new_storage(environment, table, only_moves=True))
+    environment.draft.put(*records)
+    yield from rewrite_rows(environment, table, records[0])
+
+
+def _complete_indexes(environment: DdlEnvironment, table: Table, only_kept: bool) -> None:
+    """All rows of the table are written anew, with the entries of their indexes: those are valid that had not been built to the end, too."""
+    catalog = environment.draft.catalog
+    indexes = [catalog.objects.get(oid) for oid in table.indexes]
+    unfinished = [index for index in indexes if isinstance(index, Index) and not index.valid]
+    if only_kept:
+        unfinished = [index for index in unfinished if index.is_kept]
+    environment.draft.put(*[msgspec.structs.replace(index, valid=True, immediate=True) for index in unfinished])
+
+
+def rewrite_rows(
+    environment: DdlEnvironment, before: Table, after: Table, transform: Callable[[Row], Row] | None = None
+) -> Work:
+    """Store every row of `before` as a row of `after` (a new storage id), with all entries of all its indexes."""
+    transaction, context = environment.transaction, environment.context
+    writer = table_writer(environment, after)
+    if transform is None:
+        # Of two rows that are equal in another unique index one is read again: there may be such rows if it was never complete.
+        indexes = [index for index in environment.draft.catalog.indexes_of(after) if index.is_kept]
+        is_unread = all(index.exclusive if index.holds_rows else not index.unique for index in indexes)
+        writes = SortedWrites(transaction, is_unread=is_unread and not is_temporary(after.oid))
+        yield from _write_scanned(environment, before, after, writer.scanner(None), writes)
+        for index in indexes:
+            yield from _check_distinct(environment, after, index)
+        return
+    width = len(after.columns)
+    places = [
+        column.number - 1 for column in after.columns if column.not_null and not column.dropped and not column.generated
+    ]
+    for chunk in table_rows(environment, before):
+        rows = [transform(row) for _, row in chunk]
+        for row in rows:
+            row.extend([None] * (width - len(row)))
+        null = _first_null(rows, places)
+        try:
+            writer.insert_many(transaction, rows if null is None else rows[: null[0]], context, MOVED)
+        except SqlError as error:
+            raise while_rewriting(error, after) from None
+        if null is not None:
+            raise contains_null(environment, after, after.columns[null[1]])
+        yield _YIELD
+    for index in environment.draft.catalog.indexes_of(after):
+        yield from _check_distinct(environment, after, index)
+
+
+def _first_null(rows: list[Row], places: list[int]) -> tuple[int, int] | None:
+    """(row, column index) of the first NULL at these places."""
+    for place in places:
+        if any(row[place] is None for row in rows):
+            return min((at, where) for at, row in enumerate(rows) for where in places if row[where] is None)
+    return None
+
+
+def while_rewriting(error: SqlError, table: Table) -> SqlError:
+    """The writer's complaints in the words of a table that is being changed as a whole."""
+    if error.sqlstate == "23505":
+        error.message = f'could not create unique index "{error.constraint}"'
+        error.args = (error.message,)
+        error.detail = (error.detail or "").replace("already exists.", "is duplicated.")
+    elif error.sqlstate == "23514":
+        error.message = f'check constraint "{error.constraint}" of relation "{table.name}" is violated by some row'
+        error.args = (error.message,)
+        error.detail = None
+    return error
+
+
+# ── checking ────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def contains_null(environment: DdlEnvironment, table: Table, column: Column) -> SqlError:
+    """23502 for a column that is to become NOT NULL."""
+    return SqlError(
+        "23502",
+        f'column "{column.name}" of relation "{table.name}" contains null values',
+        schema=names.schema_of(environment, table).name,
+        table=table.name,
+        column=column.name,
+    )
+
+
+def is_empty(environment: DdlEnvironment, table: Table) -> Generator[Batch, None, bool]:
+    """Whether the table has no rows."""
+    for pairs in _stored_rows(environment, table):
+        if pairs:
+            return False
+        yield _YIELD
+    return True
+
+
+def require_empty(environment: DdlEnvironment, table: Table, column: Column) -> Work:
+    """23502 unless the table has no rows: a new NOT NULL column without a value for them."""
+    if not (yield from is_empty(environment, table)):
+        raise contains_null(environment, table, column)
+
+
+def validate_not_null(environment: DdlEnvironment, table: Table, *columns: Column) -> Work:
+    """23502 where a row has NULL in one of the columns."""
+    places = [column.number - 1 for column in columns]
+    for chunk in table_rows(environment, table) if columns else ():
+        null = _first_null([row for _, row in chunk], places)
+        if null is not None:
+            raise contains_null(environment, table, table.columns[null[1]])
+        yield _YIELD
+
+
+def validate_check(environment: DdlEnvironment, table: Table, constraint: Constraint) -> Work:
+    """23514 where a row fails the check."""
+    assert constraint.expression is not None
+    compute = expressions.row_function(environment, [constraint.expression], table)
+    for chunk in table_rows(environment, table):
+        for _, row in chunk:
+            if compute(row)[0] is False:
+                raise SqlError(
+                    "23514",
+                    f'check constraint "{constraint.name}" of relation "{table.name}" is violated by some row',
+                    schema=names.schema_of(environment, table).name,
+                    table=table.name,
+                    constraint=constraint.name,
+                )
+        yield _YIELD
+
+
+def validate_foreign_key(environment: DdlEnvironment, table: Table, constraint: Constraint) -> Work:
+    """23503 where a row refers to nothing."""
+    catalog, transaction = environment.draft.catalog, environment.transaction
+    parent = catalog.table(constraint.foreign_table)
+    finder = parent_finder(catalog, parent, constraint)
+    places = [number - 1 for number in constraint.columns]
+    present: set[tuple[Any, ...]] = set()
+    hashable = not any(type_by_oid(table.columns[place].type).element for place in places)
+    for chunk in table_rows(environment, table):
+        for _, row in chunk:
+            values = tuple([row[place] for place in places])
+            if hashable and values in present:
+                continue
+            if None in values:
+                if constraint.match_full and any(value is not None for value in values):
+                    raise _violates(
+                        environment,
+                        table,
+                        constraint,
+                        "MATCH FULL does not allow mixing of null and nonnull key values.",
+                    )
+                continue
+            wanted = in_parent_types(table, parent, constraint, values, environment.context)
+            if wanted is None or finder.find(transaction, wanted) is None:
+                labels = ", ".join(table.columns[place].name for place in places)
+                texts = ", ".join(
+                    value_text(table.columns[place].type, value, environment.context)
+                    for place, value in zip(places, values, strict=True)
+                )
+                raise _violates(
+                    environment, table, constraint, f'Key ({labels})=({texts}) is not present in table "{parent.name}".'
+                )
+            if hashable and len(present) < PRESENT_MAX:
+                present.add(values)
+        yield _YIELD
+
+
+def _violates(environment: DdlEnvironment, table: Table, constraint: Constraint, detail: str) -> SqlError:
+    return SqlError(
+        "23503",
+        f'insert or update on table "{table.name}" violates foreign key constraint "{constraint.name}"',
+        detail=detail,
+        schema=names.schema_of(environment, table).name,
+        table=table.name,
+        constraint=constraint.name,
+    )

@@ -1,0 +1,147 @@
+"""A new database as a copy of its template: definitions, rows, and how far sequences have come.
+
+All databases draw their OIDs and storage ids from one series, so that a copy is the same records with other numbers. Names stay as they are, and with them all
+texts that definitions are kept as. Rows are copied as they are stored: nothing in them or their keys says whose they are. All of it is the template's state at the
+transaction's snapshot: whoever changes something there meanwhile, at another node, comes later.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from frontend.sql.ddl.sequence_allocator import state_row
+from frontend.sql.planner.statistics import statistics_key
+from frontend.transaction.transaction import ENTRY_PUT, INSERT
+from storage.catalog import type_oids
+from storage.catalog.objects import (
+    FIRST_USER_OID,
+    Catalog,
+    CatalogObject,
+    Database,
+    Extension,
+    ExtensionType,
+    Publication,
+    Role,
+    Schema,
+    Sequence,
+    Table,
+)
+from storage.encoding import keys
+
+if TYPE_CHECKING:
+    from frontend.sql.ddl.draft import CatalogDraft
+    from frontend.sql.ddl.environment import Batch, DdlEnvironment, Work
+
+CHUNK_ROWS = 256
+
+OID_FIELDS: Final = frozenset(
+    {
+        "array_type", "clustered_on", "column_uses", "constraint", "depends_on", "foreign_table", "grouped_keys", "index", "indexes", "multirange", "oid",
+        "owned_by_table", "range", "referenced_by", "relation", "relations", "replica_index", "schema", "sequence", "subtype", "table", "type",
+    }
+)  # fmt: skip
+"""Fields of records, and of what is in them, with OIDs of what belongs to the same database. Those of roles are everybody's."""
+
+_YIELD: Batch = []
+
+
+def copy_database(environment: DdlEnvironment, source: Catalog, made: Database) -> Work:
+    """Make a database with all that another one has."""
+    draft = environment.draft
+    database = source.database
+    items = [
+        msgspec.structs.replace(item, types=_types_of(source, item)) if isinstance(item, Extension) else item
+        for item in source.objects.values()
+        if not isinstance(item, Role | Database | ExtensionType)
+    ]
+    numbers = _new_numbers(draft, [*items, *database.default_acls])
+    draft.put(
+        msgspec.structs.replace(
+            made,
+            builtin_acls=database.builtin_acls,
+            default_acls=tuple([_renumbered(acl, numbers) for acl in database.default_acls]),
+        )
+    )
+    copies: list[CatalogObject] = []
+    for item in items:
+        copy = _renumbered(item, numbers)
+        if isinstance(copy, Table):
+            copy = msgspec.structs.replace(copy, storage=draft.new_storage_id(copy.oid))
+        elif isinstance(copy, Schema | Publication | Extension):
+            copy = msgspec.structs.replace(copy, database=made.oid)
+        copies.append(copy)
+    shared: dict[int, CatalogObject] = {
+        item.oid: item for item in draft.catalog.objects.values() if isinstance(item, Role | Database)
+    }
+    draft.elsewhere(Catalog(shared, 0, made.oid)).put(*copies)
+    for item, copy in zip(items, copies, strict=True):
+        if isinstance(item, Table) and isinstance(copy, Table):
+            yield from _copy_rows(environment, item, copy)
+        elif isinstance(item, Sequence) and isinstance(copy, Sequence):
+            key, value = state_row(copy, *environment.context.system.sequence_position(item))
+            environment.transaction.put(key, value, INSERT)
+
+
+def _types_of(source: Catalog, extension: Extension) -> tuple[ExtensionType, ...]:
+    return tuple(
+        [made for made in source.types if isinstance(made, ExtensionType) and made.extension == extension.name]
+    )
+
+
+def _new_numbers(draft: CatalogDraft, items: list[Any]) -> dict[int, int]:
+    """A new OID for each that occurs in these records, in the same order."""
+    found = {oid for item in items for oid in _oids(item, is_oid=False)}
+    found |= {item.oid for item in items if isinstance(item, Schema)}  # `public` has a small one in the first databases
+    numbers = {oid: draft.new_oid() for oid in sorted(found) if not type_oids.is_user_type(oid)}
+    types = {type_oids.element_of(oid) or oid for oid in found if type_oids.is_user_type(oid)}
+    for oid in sorted(types, key=type_oids.number_of):
+        if not type_oids.number_of(oid):
+            continue  # an extension's, which is the same in every database
+        numbers[oid] = draft.new_type_oid(oid)
+        if (array := type_oids.array_of(oid)) != 0:
+            numbers[array] = type_oids.array_of(numbers[oid])
+    return numbers
+
+
+def _oids(value: Any, *, is_oid: bool) -> Iterator[int]:
+    if isinstance(value, msgspec.Struct):
+        for name in value.__struct_fields__:
+            yield from _oids(getattr(value, name), is_oid=name in OID_FIELDS)
+    elif isinstance(value, tuple):
+        for part in value:
+            yield from _oids(part, is_oid=is_oid)
+    elif is_oid and isinstance(value, int) and value >= FIRST_USER_OID:
+        yield value
+
+
+def _renumbered(value: Any, numbers: dict[int, int], *, is_oid: bool = False) -> Any:
+    if isinstance(value, msgspec.Struct):
+        fields = value.__struct_fields__
+        changed = {name: _renumbered(getattr(value, name), numbers, is_oid=name in OID_FIELDS) for name in fields}
+        return msgspec.structs.replace(value, **changed)
+    if isinstance(value, tuple):
+        return tuple([_renumbered(part, numbers, is_oid=is_oid) for part in value])
+    return numbers.get(value, value) if is_oid else value
+
+
+def _copy_rows(environment: DdlEnvironment, source: Table, copy: Table) -> Work:
+    """With the entries of all indexes."""
+    transaction = environment.transaction
+    low, high = keys.prefix(source.storage, 0), keys.prefix(source.storage + 1, 0)
+    storage, rows = copy.storage.to_bytes(4, "big"), low
+    scan = transaction.scan(low, high)
+    while not scan.done:
+        for key, value in scan.fetch(CHUNK_ROWS):
+            transaction.put(storage + key[4:], value, INSERT if key.startswith(rows) else ENTRY_PUT)
+        yield _YIELD
+    _copy_row(environment, statistics_key(source), statistics_key(copy))
+
+
+def _copy_row(environment: DdlEnvironment, source: bytes, copy: bytes) -> None:
+    transaction = environment.transaction
+    value = transaction.get(source)
+    if value is not None:
+        transaction.put(copy, value, INSERT)

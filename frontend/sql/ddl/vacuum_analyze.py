@@ -1,0 +1,176 @@
+"""ANALYZE and VACUUM.
+
+ANALYZE looks at a sample of a table's rows and stores what it finds as a row of the statistics relation (`frontend.sql.planner.statistics`), for the
+planner. VACUUM has nothing to do, since old versions are removed by the view's own garbage queue; VACUUM
+ANALYZE is ANALYZE.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from frontend.errors import SqlError
+from frontend.settings.settings import kilobytes
+from frontend.sql.ddl import names
+from frontend.sql.ddl.utility_options import boolean_option
+from frontend.sql.planner.sampling import Sampler
+from frontend.sql.planner.statistics import record
+from frontend.sql.system_catalog import registry
+from storage.catalog.objects import Index, Sequence, Table, View
+from storage.encoding import keys
+
+if TYPE_CHECKING:
+    from frontend.sql.ddl.environment import DdlEnvironment, Steps, Work
+    from frontend.sql.parser import syntax_commands
+
+CHUNK_ROWS = 512
+
+
+def vacuum(environment: DdlEnvironment, node: syntax_commands.Vacuum) -> Steps:
+    """VACUUM [ANALYZE] and ANALYZE."""
+    tag = "ANALYZE" if node.analyze_only else "VACUUM"
+    analyze = _checked_options(node)
+    tables = _targets(environment, node, tag)
+    if analyze:
+        for table in tables:
+            yield from _analyze(environment, table)
+    return tag
+
+
+_FLAGS = {"verbose": False, "skip_locked": False}
+_VACUUM_FLAGS = {
+    "analyze": False, "freeze": False, "full": False, "disable_page_skipping": False, "process_main": True, "process_toast": True,
+    "truncate": True, "skip_database_stats": False, "only_database_stats": False,
+}  # fmt: skip
+_WORKERS_MAX = 1024
+_BUFFERS_KB_MIN, _BUFFERS_KB_MAX = 128, 16 << 20
+
+
+def _checked_options(node: syntax_commands.Vacuum) -> bool:
+    """Whether to analyze. All else that can be asked for makes no difference here, but is checked as PostgreSQL does."""
+    known = _FLAGS if node.analyze_only else _FLAGS | _VACUUM_FLAGS
+    flags = dict(known)
+    workers, buffers = 0, None
+    for option in node.options:
+        name, value = option.name, option.value
+        if name in known:
+            flags[name] = boolean_option(name, value)
+        elif name == "buffer_usage_limit":
+            buffers = kilobytes(str(value))
+            if buffers is None or (buffers and not _BUFFERS_KB_MIN <= buffers <= _BUFFERS_KB_MAX):
+                limits = f"{_BUFFERS_KB_MIN} kB and {_BUFFERS_KB_MAX} kB"
+                raise SqlError("22023", f"BUFFER_USAGE_LIMIT option must be 0 or between {limits}")
+        elif name == "index_cleanup" and not node.analyze_only:
+            if value is not None and str(value).lower() != "auto":
+                boolean_option(name, value)
+        elif name == "parallel" and not node.analyze_only:
+            workers = _workers(value)
+        else:
+            raise SqlError("42601", f'unrecognized {"ANALYZE" if node.analyze_only else "VACUUM"} option "{name}"')
+    if node.analyze_only:
+        return True
+    _refuse_combinations(node, flags, workers, buffers)
+    return flags["analyze"]
+
+
+def _workers(value: object) -> int:
+    if value is None:
+        raise SqlError("42601", f"parallel option requires a value between 0 and {_WORKERS_MAX}")
+    try:
+        workers = int(str(value))
+    except ValueError:
+        raise SqlError("42601", "parallel requires an integer value") from None
+    if not 0 <= workers <= _WORKERS_MAX:
+        raise SqlError("42601", f"parallel workers for vacuum must be between 0 and {_WORKERS_MAX}")
+    return workers
+
+
+def _refuse_combinations(
+    node: syntax_commands.Vacuum, flags: dict[str, bool], workers: int, buffers: int | None
+) -> None:
+    full, analyze = flags["full"], flags["analyze"]
+    others = [name for name, value in flags.items() if value != _VACUUM_FLAGS.get(name, value)]
+    for is_so, message in (
+        (full and workers, "VACUUM FULL cannot be performed in parallel"),
+        (full and not analyze and buffers is not None, "BUFFER_USAGE_LIMIT cannot be specified for VACUUM FULL"),
+        (
+            not analyze and any(target.columns for target in node.targets),
+            "ANALYZE option must be specified when a column list is provided",
+        ),
+        (full and flags["disable_page_skipping"], "VACUUM option DISABLE_PAGE_SKIPPING cannot be used with FULL"),
+        (full and not flags["process_toast"], "PROCESS_TOAST required with VACUUM FULL"),
+        (
+            flags["only_database_stats"] and node.targets,
+            "ONLY_DATABASE_STATS cannot be specified with a list of tables",
+        ),
+        (
+            flags["only_database_stats"] and others != ["only_database_stats"],
+            "ONLY_DATABASE_STATS cannot be specified with other VACUUM options",
+        ),
+    ):
+        if is_so:
+            raise SqlError("0A000", message)
+
+
+def _targets(environment: DdlEnvironment, node: syntax_commands.Vacuum, tag: str) -> list[Table]:
+    if not node.targets:
+        every = [item for item in environment.draft.catalog.objects.values() if isinstance(item, Table)]
+        return [table for table in every if _may_maintain(environment, table, tag)]
+    tables: list[Table] = []
+    for target in node.targets:
+        system = names.look_up(environment, target.relation)
+        if isinstance(system, registry.VirtualRelation):  # made of definitions: there is nothing to be done
+            if not environment.context.principal.is_superuser:
+                _skip(environment, system.name, tag)
+            continue
+        found = names.require_relation(environment, target.relation)
+        if isinstance(found, View | Index | Sequence):
+            verb = "analyze" if node.analyze_only else "vacuum"
+            environment.context.notice(
+                "01000",
+                f'skipping "{found.name}" --- cannot {verb} non-tables or special system tables',
+                severity="WARNING",
+            )
+            continue
+        for place, name in enumerate(target.columns):
+            if names.find_column(found, name) is None:
+                raise SqlError("42703", f'column "{name}" of relation "{found.name}" does not exist')
+            if name in target.columns[:place]:
+                raise SqlError("42701", f'column "{name}" of relation "{found.name}" appears more than once')
+        if _may_maintain(environment, found, tag):
+            tables.append(found)
+    return tables
+
+
+def _may_maintain(environment: DdlEnvironment, table: Table, tag: str) -> bool:
+    """The owners of a table and of the database may; others are told so, and the statement goes on."""
+    context = environment.context
+    if context.principal.owns(table) or context.principal.has_rights_of(context.authority.database.owner):
+        return True
+    _skip(environment, table.name, tag)
+    return False
+
+
+def _skip(environment: DdlEnvironment, name: str, tag: str) -> None:
+    message = f'permission denied to {tag.lower()} "{name}", skipping it'
+    environment.context.notice("01000", message, severity="WARNING")
+
+
+def _analyze(environment: DdlEnvironment, table: Table) -> Work:
+    transaction = environment.transaction
+    low = keys.prefix(table.storage, 0)
+    ranges = len(transaction.ranges)
+    scan = transaction.scan(low, keys.successor(low))
+    del transaction.ranges[ranges:]  # an approximate count need not be serializable
+    sampler = Sampler(table, environment.draft.catalog)
+    while not scan.done:
+        sampler.take(scan.fetch(CHUNK_ROWS))
+        yield []
+    analysis = sampler.analyze()
+    while True:
+        try:
+            next(analysis)
+        except StopIteration as end:
+            record(transaction, table, end.value)
+            return
+        yield []

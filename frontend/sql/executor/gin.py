@@ -1,0 +1,323 @@
+"""Inverted indexes (USING gin): an entry for each item of a value, and which items the rows have that a condition wants.
+
+    value   {"tags": ["a", "b"]}   ──items──▶  tags, a, b     one entry each: prefix + part + item + the row key's suffix
+    query   @> {"tags": ["b"]}     ──wants──▶  tags and b     every row that meets the condition has all of them; others may, too
+
+So an index only proposes rows; the condition itself is tested again. What an operator class takes for items is its entry in `CLASSES`. Items are bytes
+none of which is the beginning of another one.
+
+Rows are found by reading the lists of all wanted items side by side, a chunk of each in turn. The shortest one ends first and gives the candidates;
+the others sort some of them out as long as that is cheaper than looking at the rows. So a frequent item costs no more than a rare one beside it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from hashlib import blake2b
+from typing import Any, NamedTuple, Protocol
+
+from frontend.sql.executor.key_ranges import INTEGER_RANGES
+from frontend.types import oids
+from frontend.types.arrays import flatten
+from frontend.types.hstore import members
+from frontend.types.json_types import JsonNumber, parse_json
+from frontend.types.numeric import parse_numeric
+from frontend.types.registry import element_type
+from frontend.types.trigrams import pattern_trigrams, trigrams
+from storage.catalog.objects import Index
+from storage.catalog.type_oids import HSTORE, form_of
+from storage.encoding.keys import KeyColumn, column_encoder, prefix, successor
+
+Items = set[bytes]
+Groups = list[Items] | None
+"""Each group has an item that the row must have. None: the condition tells nothing, any row may meet it."""
+
+CHUNK_ENTRIES = 512
+ROW_ENTRIES = 4
+"""Reading a row costs as much as so many entries."""
+
+_text = column_encoder(KeyColumn(oids.TEXT, nullable=False))
+_number = column_encoder(KeyColumn(oids.NUMERIC, nullable=False))
+
+
+class OperatorClass(NamedTuple):
+    """What one operator class does.
+
+    Attributes:
+        items: from a value to its items; made for the type of the indexed values.
+        wants: by operator, from the other operand to the groups.
+    """
+
+    items: Callable[[Any], Items]
+    wants: dict[str, Callable[[Any], Groups]]
+
+
+def _all(items: Items) -> Groups:
+    return [{item} for item in items] or None
+
+
+# ── arrays ──────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+_EMPTY, _HAS_NULL = b"\x00", b"\x01"  # markers beside the elements, which begin with another byte
+
+
+def _array_class(element: int) -> OperatorClass:
+    encode = column_encoder(KeyColumn(element, nullable=False))
+
+    def elements(value: list[Any]) -> Items:
+        return {b"\x02" + encode(item) for item in flatten(value) if item is not None}
+
+    def items(value: list[Any]) -> Items:
+        if not value:
+            return {_EMPTY}
+        return elements(value) | {_HAS_NULL} if None in flatten(value) else elements(value)
+
+    def contains(value: list[Any]) -> Groups:
+        return [set()] if None in flatten(value) else _all(elements(value))
+
+    return OperatorClass(
+        items,
+        {
+            "@>": contains,
+            "&&": lambda value: [elements(value)],
+            "<@": lambda value: [elements(value) | {_EMPTY}],
+            "=": lambda value: _all(items(value)),
+        },
+    )
+
+
+# ── jsonb ───────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def _scalar(value: Any, of_member: bool) -> bytes:
+    """A value in a document. Strings that are elements count as keys, because `?` finds both."""
+    if isinstance(value, JsonNumber):
+        return b"n" + _number(parse_numeric(value))
+    if isinstance(value, str):
+        return (b"v" if of_member else b"k") + _text(value)
+    return b"0" if value is None else b"t" if value else b"f"
+
+
+def _document_items(text: str) -> Items:
+    """Keys and values, wherever they are."""
+    found: Items = set()
+    stack = [(parse_json(text), False)]
+    while stack:
+        value, of_member = stack.pop()
+        if isinstance(value, dict):
+            found.update([b"k" + _text(key) for key in value])
+            stack += [(member, True) for member in value.values()]
+        elif isinstance(value, list):
+            stack += [(element, False) for element in value]
+        else:
+            found.add(_scalar(value, of_member))
+    return found
+
+
+def _path_items(text: str) -> Items:
+    """A checksum of each value with all the keys that lead to it."""
+    found: Items = set()
+    stack: list[tuple[Any, bytes]] = [(parse_json(text), b"")]
+    while stack:
+        value, path = stack.pop()
+        if isinstance(value, dict):
+            stack += [(member, path + _text(key)) for key, member in value.items()]
+        elif isinstance(value, list):
+            stack += [(element, path) for element in value]
+        else:
+            found.add(blake2b(path + _scalar(value, False), digest_size=8).digest())
+    return found
+
+
+def _keys(texts: list[Any]) -> Items:
+    return {b"k" + _text(text) for text in flatten(texts) if text is not None}
+
+
+_JSONB = OperatorClass(
+    _document_items,
+    {
+        "@>": lambda text: _all(_document_items(text)),
+        "?": lambda key: [{b"k" + _text(key)}],
+        "?|": lambda texts: [_keys(texts)],
+        "?&": lambda texts: _all(_keys(texts)),
+    },
+)
+_JSONB_PATHS = OperatorClass(_path_items, {"@>": lambda text: _all(_path_items(text))})
+
+
+# ── hstore ──────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def _member(name: str, text: str | None) -> bytes:
+    return b"m" + _text(name) + (b"0" if text is None else b"1" + _text(text))
+
+
+def _names_and_members(value: str) -> Items:
+    pairs = members(value).items()
+    return {b"k" + _text(name) for name, _ in pairs} | {_member(*pair) for pair in pairs}
+
+
+_HSTORE = OperatorClass(
+    _names_and_members,
+    {
+        "@>": lambda value: _all({_member(*pair) for pair in members(value).items()}),
+        "?": lambda name: [{b"k" + _text(name)}],
+        "?|": lambda names: [_keys(names)],
+        "?&": lambda names: _all(_keys(names)),
+    },
+)
+
+
+# ── text ────────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def _groups(groups: set[str]) -> Items:
+    return {_text(group) for group in groups}
+
+
+def _similar(text: str) -> Groups:
+    return [_groups(trigrams(text))]
+
+
+_TRIGRAMS = OperatorClass(
+    lambda text: _groups(trigrams(text)),
+    {
+        "~~": lambda pattern: _all(_groups(pattern_trigrams(pattern))),
+        "~~*": lambda pattern: _all(_groups(pattern_trigrams(pattern))),
+        "=": lambda text: _all(_groups(trigrams(text))),
+        "%": _similar,
+    },
+)
+
+
+def _value_class(type_oid: int) -> OperatorClass:
+    """Of btree_gin: a value is its only item."""
+    encode = column_encoder(KeyColumn(type_oid, nullable=False))
+    low, high = INTEGER_RANGES.get(type_oid, (None, None))
+
+    def equal(value: Any) -> Groups:
+        """The operand may be of a wider type."""
+        return [set() if low is not None and not low <= value <= high else {encode(value)}]
+
+    return OperatorClass(lambda value: {encode(value)}, {"=": equal})
+
+
+def operator_class(name: str | None, type_oid: int) -> OperatorClass:
+    """Of a part of an index: the class's name (None: the type's default one) and the type of the values."""
+    element = element_type(type_oid)
+    if name == "gin_trgm_ops":
+        return _TRIGRAMS
+    if type_oid == oids.JSONB:
+        return _JSONB_PATHS if name == "jsonb_path_ops" else _JSONB
+    if form_of(type_oid) == HSTORE:
+        return _HSTORE
+    return _array_class(element) if element else _value_class(type_oid)
+
+
+def index_classes(index: Index) -> list[OperatorClass]:
+    """Of the parts of an inverted index."""
+    return [operator_class(part.operator_class, part.type) for part in index.key]
+
+
+# ── entries ─────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def entry_maker(storage: int, index_id: int, classes: Sequence[OperatorClass]) -> Callable[..., Items]:
+    """From the values of the index's parts to the keys of a row's entries, without the row's suffix. NULL has none."""
+    start = prefix(storage, index_id)
+    parts = [(start + bytes([place]), one.items) for place, one in enumerate(classes)]
+
+    def entries(*values: Any) -> Items:
+        return {
+            base + item
+            for (base, items), value in zip(parts, values, strict=True)
+            if value is not None
+            for item in items(value)
+        }
+
+    return entries
+
+
+class Scan(Protocol):
+    done: bool
+
+    def fetch(self, count: int) -> list[tuple[bytes, bytes]]: ...
+
+
+class Reader(Protocol):
+    def scan(self, low: bytes, high: bytes) -> Scan: ...
+
+
+class Search:
+    """Finds the rows that an index proposes for some conditions.
+
+    Args:
+        wants: for each condition the number of the index's part, and what turns its operand into groups.
+    """
+
+    def __init__(self, storage: int, index_id: int, wants: Sequence[tuple[int, Callable[[Any], Groups]]]) -> None:
+        self._rows = prefix(storage, 0)
+        self._start = prefix(storage, index_id)
+        self._wants = wants
+
+    def __call__(self, reader: Reader, operands: Sequence[Any]) -> Iterator[list[bytes]]:
+        """Suffixes of row keys in chunks, which may be empty: each ends after some work."""
+        lists: list[_List] = []
+        for (part, want), operand in zip(self._wants, operands, strict=True):
+            if operand is None:
+                return  # the operators are strict
+            base = self._start + bytes([part])
+            lists += [_List(reader, [base + item for item in group]) for group in want(operand) or ()]
+        if not lists:
+            yield from self._everything(reader)
+            return
+        while not any(one.done for one in lists):
+            for one in lists:
+                one.read()
+                if one.done:
+                    break
+            yield []
+        best = min([one for one in lists if one.done], key=lambda one: len(one.found))
+        candidates = best.found
+        rest = [one for one in lists if one is not best]
+        budget = len(candidates) * ROW_ENTRIES
+        while rest and budget > 0:
+            budget -= CHUNK_ENTRIES
+            one = rest[0]
+            if not one.done:
+                one.read()
+                yield []
+            if one.done:
+                candidates &= one.found
+                rest.pop(0)
+        ordered = sorted(candidates)
+        for place in range(0, len(ordered), CHUNK_ENTRIES):
+            yield ordered[place : place + CHUNK_ENTRIES]
+
+    def _everything(self, reader: Reader) -> Iterator[list[bytes]]:
+        """All rows: nothing is known of those that are wanted."""
+        skip = len(self._rows)
+        scan = reader.scan(self._rows, successor(self._rows))
+        while not scan.done:
+            yield [key[skip:] for key, _ in scan.fetch(CHUNK_ENTRIES)]
+
+
+class _List:
+    """The rows that have one of some items, as far as they have been read."""
+
+    def __init__(self, reader: Reader, entries: list[bytes]) -> None:
+        self.found: set[bytes] = set()
+        self._reader = reader
+        self._waiting = entries
+        self._scan: Scan | None = None
+        self.done = not entries
+
+    def read(self) -> None:
+        """The next chunk."""
+        if self._scan is None:
+            low = self._waiting.pop()
+            self._scan = self._reader.scan(low, successor(low))
+        self.found.update([suffix for _, suffix in self._scan.fetch(CHUNK_ENTRIES)])
+        if self._scan.done:
+            self._scan = None
+            self.done = not self._waiting

@@ -1,0 +1,284 @@
+"""Expressions of a plan as PostgreSQL's EXPLAIN prints them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
+
+from frontend.builtin.keywords import quote_identifier, quote_literal
+from frontend.sql.binder.types import Types
+from frontend.sql.compiler.pipeline import references
+from frontend.sql.plan import logical, walk
+from frontend.types import oids
+from frontend.types.pg_type import type_facts
+from frontend.types.registry import format_type, type_by_oid
+
+if TYPE_CHECKING:
+    from frontend.evaluation.context import Context
+    from storage.catalog.objects import Catalog
+
+_COMMUTED = {"=": "=", "<": ">", ">": "<", "<=": ">=", ">=": "<="}
+_NOBODY: frozenset[int] = frozenset()
+_DEPTH_MAX = 40
+"""Columns that are defined by others are written out to this depth, then named."""
+
+
+class Texts:
+    """Writes the expressions of one plan.
+
+    Args:
+        context: for the forms of values.
+        is_verbose: columns always have their relation's name, as with VERBOSE.
+    """
+
+    def __init__(self, plan: logical.Plan, catalog: Catalog | None, context: Context, is_verbose: bool) -> None:
+        self._catalog = catalog
+        self._context = context
+        self._is_verbose = is_verbose
+        self._names: dict[int, str] = {}
+        self._relations: dict[int, str] = {}
+        self._defined: dict[int, logical.Expression | logical.AggregateCall | logical.WindowCall] = {}
+        self._subplans: dict[int, int] = {}
+        self._own = _NOBODY
+        self._is_qualified = False
+        self._depth = 0
+        relations = 0
+        for item in walk.walk(plan):
+            if not isinstance(item, logical.Plan):
+                continue
+            if isinstance(item, logical.Scan | logical.VirtualScan | logical.CteScan | logical.FunctionScan):
+                relations += 1
+                for column in item.columns:
+                    self._names[column.id] = column.name
+                    self._relations[column.id] = item.alias or ""
+                continue
+            for column in item.columns:
+                self._names.setdefault(column.id, column.name)
+            self._defined.update(_definitions(item))
+        self._has_several = relations > 1
+
+    def subplan(self, expression: logical.Expression) -> int:
+        """The number of a subquery."""
+        return self._subplans.setdefault(id(expression), len(self._subplans) + 1)
+
+    def condition(self, expression: logical.Expression, own: frozenset[int] = _NOBODY) -> str:
+        """What a node tests or sorts by. `own`: columns of the relation that it reads, or of the groups that it makes: their names are enough."""
+        self._own, self._is_qualified = own, self._has_several or self._is_verbose
+        return self._text(expression)
+
+    def index_condition(self, expression: logical.Expression, own: frozenset[int]) -> str:
+        """A condition that an index answers: its column stands first."""
+        if isinstance(expression, logical.Call) and expression.operator in _COMMUTED and len(expression.arguments) == 2:
+            left, right = expression.arguments
+            if references(right) & own and not references(left) & own:
+                other = _COMMUTED[expression.operator]
+                return f"({self.condition(right, own)} {other} {self.condition(left, own)})"
+        return self.condition(expression, own)
+
+    def output(self, expression: logical.Expression) -> str:
+        """One of a node's columns."""
+        self._own, self._is_qualified = _NOBODY, self._has_several
+        return self._text(expression)
+
+    def output_column(self, column: logical.Column) -> str:
+        """The same for a column that is not computed there."""
+        self._own, self._is_qualified = _NOBODY, self._has_several
+        return self._column(column.id)
+
+    def sort_key(self, key: logical.SortKey) -> str:
+        """An item of ORDER BY."""
+        text = self.condition(key.expression)
+        if not isinstance(key.expression, logical.ColumnRef | logical.Constant) and not text.startswith("("):
+            text = f"({text})"
+        if key.descending:
+            return f"{text} DESC" + ("" if key.nulls_first else " NULLS LAST")
+        return f"{text} NULLS FIRST" if key.nulls_first else text
+
+    def _column(self, identity: int) -> str:
+        defined = self._defined.get(identity)
+        if defined is not None and self._depth < _DEPTH_MAX:
+            self._depth += 1
+            if isinstance(defined, logical.AggregateCall):
+                text = self._aggregate(defined)
+            elif isinstance(defined, logical.WindowCall):
+                text = f"{self._call(defined.signature, defined.arguments, defined.star)} OVER (?)"
+            else:
+                text = self._text(defined)
+            self._depth -= 1
+            return text if isinstance(defined, logical.ColumnRef) or identity in self._own else f"({text})"
+        name = self._names.get(identity)
+        if name is None:
+            return "?column?"
+        relation = self._relations.get(identity, "")
+        if relation and self._is_qualified and (self._is_verbose or identity not in self._own):
+            return f"{quote_identifier(relation)}.{quote_identifier(name)}"
+        return quote_identifier(name)
+
+    def _call(self, signature: str, arguments: Sequence[logical.Expression], star: bool = False) -> str:
+        inner = "*" if star else ", ".join([self._text(item) for item in arguments])
+        return f"{signature.split('(', 1)[0]}({inner})"
+
+    def _aggregate(self, call: logical.AggregateCall) -> str:
+        inner = "*" if call.star else ", ".join([self._text(item) for item in (*call.direct, *call.arguments)])
+        if call.distinct:
+            inner = f"DISTINCT {inner}"
+        order = ", ".join([self._text(key.expression) + (" DESC" if key.descending else "") for key in call.order_by])
+        text = f"{call.signature.split('(', 1)[0]}({inner}"
+        if call.within_group:
+            text = f"{call.signature.split('(', 1)[0]}({', '.join([self._text(item) for item in call.direct])}) WITHIN GROUP (ORDER BY {order}"
+        elif order:
+            text += f" ORDER BY {order}"
+        return f"{text})" + (f" FILTER (WHERE {self._text(call.filter)})" if call.filter is not None else "")
+
+    def _text(self, expression: logical.Expression) -> str:
+        if isinstance(expression, logical.ColumnRef):
+            return self._column(expression.id)
+        if isinstance(expression, logical.ParameterRef):
+            return f"${expression.number}"
+        if isinstance(expression, logical.Constant):
+            return self._constant(expression.type, expression.value)
+        if isinstance(expression, logical.Call):
+            arguments = [self._text(argument) for argument in expression.arguments]
+            if expression.operator and len(arguments) == 2:
+                return f"({arguments[0]} {expression.operator} {arguments[1]})"
+            if expression.operator:
+                return f"({expression.operator} {arguments[0]})"
+            return f"{expression.signature.split('(', 1)[0]}({', '.join(arguments)})"
+        if isinstance(expression, logical.Cast):
+            operand = self._text(expression.operand)
+            if expression.implicit and expression.path.method != "binary":
+                return operand
+            return f"({operand})::{self._type(expression.type)}"
+        if isinstance(expression, logical.ApplyTypmod):
+            return self._text(expression.operand)
+        if isinstance(expression, logical.BooleanOperation):
+            return f"({f' {expression.operator.upper()} '.join([self._text(item) for item in expression.arguments])})"
+        if isinstance(expression, logical.Not):
+            return f"(NOT {self._text(expression.operand)})"
+        if isinstance(expression, logical.NullTest):
+            return f"({self._text(expression.operand)} IS {'NOT ' if expression.negated else ''}NULL)"
+        if isinstance(expression, logical.JsonTest):
+            kind = "" if expression.kind == "value" else f" {expression.kind.upper()}"
+            return f"({self._text(expression.operand)} IS JSON{kind}{' WITH UNIQUE KEYS' * expression.unique_keys})"
+        if isinstance(expression, logical.InList):
+            how = "<> ALL" if expression.negated else "= ANY"
+            return f"({self._text(expression.operand)} {how} ({self._list(expression.items)}))"
+        if isinstance(expression, logical.Quantified):
+            operator = expression.comparison.operator if isinstance(expression.comparison, logical.Call) else "="
+            how = "ALL" if expression.all else "ANY"
+            return f"({self._text(expression.operand)} {operator} {how} ({self._text(expression.array)}))"
+        if isinstance(expression, walk.SUBQUERIES):
+            number = self.subplan(expression)
+            if isinstance(expression, logical.QuantifiedSubquery):
+                return f"(hashed SubPlan {number})"
+            return f"(SubPlan {number})" if walk.free_columns(expression.plan) else f"${number - 1}"
+        return self._construct(expression)
+
+    def _listed(self, items: Sequence[logical.Expression]) -> str:
+        return ", ".join([self._text(item) for item in items])
+
+    def _construct(self, expression: logical.Expression) -> str:
+        """What has a syntax of its own."""
+        text, listed = self._text, self._listed
+        match expression:
+            case logical.RowComparison(left=left, right=right, operator=operator):
+                return f"(ROW({listed(left)}) {operator} ROW({listed(right)}))"
+            case logical.RowConstructor(fields=fields):
+                return f"ROW({listed(fields)})"
+            case logical.ArrayConstructor(elements=elements):
+                return f"ARRAY[{listed(elements)}]"
+            case logical.MinMax(arguments=arguments, greatest=greatest):
+                return f"{'GREATEST' if greatest else 'LEAST'}({listed(arguments)})"
+            case logical.NullIf():
+                return f"NULLIF({listed([expression.left, expression.right])})"
+            case logical.BooleanTest(operand=operand, test=test, negated=negated):
+                return f"({text(operand)} IS {'NOT ' * negated}{test.upper()})"
+            case logical.DistinctTest():
+                distinct = f"({text(expression.left)} IS DISTINCT FROM {text(expression.right)})"
+                return f"(NOT {distinct})" if expression.negated else distinct
+            case logical.CaseExpression():
+                return self._case(expression)
+            case logical.FieldSelect(operand=operand, index=index):
+                return f"({text(operand)}).f{index + 1}"
+            case logical.Subscript() | logical.SubscriptAssign():
+                return self._subscript(expression)
+            case logical.JsonBuild(kind=kind, arguments=arguments):
+                return f"{'JSON_OBJECT' if kind == 'object' else 'JSON_ARRAY'}({listed(arguments)})"
+            case logical.SetReturningCall(signature=signature, arguments=arguments):
+                return self._call(signature, arguments)
+        parts = [
+            self._text(item)
+            for name in walk.child_fields(type(expression))
+            for item in _items(getattr(expression, name))
+        ]
+        return f"{type(expression).__name__.upper()}({', '.join(parts)})"
+
+    def _case(self, case: logical.CaseExpression) -> str:
+        words = ["CASE"] if case.operand is None else ["CASE", self._text(case.operand)]
+        for condition, result in case.branches:
+            if case.operand is not None and isinstance(condition, logical.Call):
+                condition = condition.arguments[1]  # the other one is the operand
+            words += ["WHEN", self._text(condition), "THEN", self._text(result)]
+        return " ".join([*words, "ELSE", self._text(case.otherwise), "END"])
+
+    def _subscript(self, expression: logical.Subscript | logical.SubscriptAssign) -> str:
+        written = self._text(expression.operand)
+        if not isinstance(expression.operand, logical.ColumnRef):
+            written = f"({written})"
+        for ends in expression.subscripts:
+            texts = ["" if end is None else self._text(end) for end in ends]
+            written += f"[{':'.join(texts) if expression.slice else texts[1] or texts[0]}]"
+        if isinstance(expression, logical.SubscriptAssign):
+            return f"{written} := {self._text(expression.value)}"
+        return written
+
+    def _list(self, items: Sequence[logical.Expression]) -> str:
+        constants = [item.value for item in items if isinstance(item, logical.Constant)]
+        array = type_by_oid(items[0].type).array
+        if len(constants) < len(items) or not array:
+            return f"ARRAY[{', '.join([self._text(item) for item in items])}]"
+        return self._constant(array, constants)
+
+    def _constant(self, kind: int, value: Any) -> str:
+        """By ruleutils.c: numbers stand without quotes where they would be read as what they are."""
+        if value is None:
+            return f"NULL::{self._type(kind)}"
+        if value is True or value is False:
+            return str(value).lower()
+        if kind == oids.INT4 and value >= 0:
+            return str(value)
+        text = type_by_oid(kind).output(value, self._context)
+        if kind == oids.NUMERIC and text[0].isdigit() and "." in text:
+            return text
+        return quote_literal(text) + ("" if kind == oids.UNKNOWN else f"::{self._type(kind)}")
+
+    def _type(self, oid: int) -> str:
+        if oid in type_facts():
+            return format_type(oid)
+        catalog = self._catalog
+        return "record" if catalog is None or catalog.user_type(oid) is None else Types(catalog).name(oid)
+
+
+def _definitions(node: logical.Plan) -> dict[int, Any]:
+    """What a node's columns are computed from, by their ids."""
+    columns = [column.id for column in node.columns]
+    made: Sequence[Any] = ()
+    if isinstance(node, logical.Project):
+        made = node.expressions
+    elif isinstance(node, logical.Aggregate):
+        made = (*node.keys, *node.aggregates)
+    elif isinstance(node, logical.Window):
+        columns, made = columns[len(columns) - len(node.calls) :], node.calls
+    return {
+        identity: item
+        for identity, item in zip(columns, made, strict=False)
+        if not (isinstance(item, logical.ColumnRef) and item.id == identity)
+    }
+
+
+def _items(value: Any) -> list[logical.Expression]:
+    if isinstance(value, logical.Expression):
+        return [value]
+    if isinstance(value, tuple):
+        return [item for part in value for item in _items(part)]
+    return []

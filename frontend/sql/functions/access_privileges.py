@@ -1,0 +1,311 @@
+"""has_*_privilege and pg_has_role (PostgreSQL's manual, table 9.72): questions to `frontend.access.privileges.Principal`, as functions.
+
+Every family comes in six forms (role by name, by OID or the current one; object by name or OID), which are registered in a
+loop. An object that is asked for by an unknown OID gives NULL, by an unknown name an error.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from frontend.access.acl import PUBLIC, access_of
+from frontend.access.memberships import can_set_role, has_privileges_of, is_admin_of, is_member_of
+from frontend.access.privileges import Principal
+from frontend.builtin import catalog_rows, procs
+from frontend.builtin.registry import scalar
+from frontend.errors import SqlError
+from frontend.evaluation.context import Context
+from frontend.sql.system_catalog.registry import SYSTEM_SCHEMAS, find_by_oid
+from frontend.types import oids
+from frontend.types.registry import is_known_type, type_by_oid
+from storage.catalog.objects import BOOTSTRAP_ROLE_OID, Database, Schema, Sequence, Table, View
+
+Rights = frozenset[str]
+
+
+# ── roles ───────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def _role_by_name(context: Context, name: str) -> int:
+    role = context.authority.role(name)
+    if role is None:
+        raise SqlError("42704", f'role "{name}" does not exist')
+    return role.oid
+
+
+def _principal(context: Context, role: str | int) -> Principal:
+    """A role as who asks; PUBLIC has what everybody has."""
+    if isinstance(role, str):
+        role = PUBLIC if role == "public" else _role_by_name(context, role)
+    return Principal(context.authority, role)
+
+
+# ── objects ─────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def _relation(principal: Principal, oid: int) -> Rights | None:
+    if find_by_oid(oid) is not None:
+        return principal.builtin_relation_rights(oid)
+    item = principal.catalog.objects.get(oid)
+    return principal.relation_rights(item) if isinstance(item, Table | View | Sequence) else None
+
+
+def _any_column(principal: Principal, oid: int) -> Rights | None:
+    found = _relation(principal, oid)
+    item = principal.catalog.objects.get(oid)
+    if found is None or not isinstance(item, Table | View):
+        return found
+    return found.union(*[principal.column_rights(item, column.number) for column in item.columns if not column.dropped])
+
+
+def _relation_by_name(context: Context, name: str) -> int:
+    return int(type_by_oid(oids.REGCLASS).input(name, -1, context))
+
+
+def _schema(principal: Principal, oid: int) -> Rights | None:
+    known = oid in SYSTEM_SCHEMAS.values() or isinstance(principal.catalog.objects.get(oid), Schema)
+    return principal.schema_rights(oid) if known else None
+
+
+def _schema_by_name(context: Context, name: str) -> int:
+    if name in SYSTEM_SCHEMAS:
+        return SYSTEM_SCHEMAS[name]
+    schema = context.catalog.schema(name)
+    if schema is None:
+        raise SqlError("3F000", f'schema "{name}" does not exist')
+    return schema.oid
+
+
+def _database(principal: Principal, oid: int) -> Rights | None:
+    database = principal.catalog.objects.get(oid)
+    return principal.held(access_of(database)) if isinstance(database, Database) else None
+
+
+def _database_by_name(context: Context, name: str) -> int:
+    database = context.authority.database_named(name)
+    if database is None:
+        raise SqlError("3D000", f'database "{name}" does not exist')
+    return database.oid
+
+
+def _function(principal: Principal, oid: int) -> Rights | None:
+    try:
+        procs.proc_by_oid(oid)
+    except KeyError:
+        return None
+    return principal.builtin_rights("function", oid)
+
+
+def _function_by_name(context: Context, name: str) -> int:
+    return int(type_by_oid(oids.REGPROCEDURE).input(name, -1, context))
+
+
+def _type(principal: Principal, oid: int) -> Rights | None:
+    return principal.type_rights(oid) if is_known_type(oid) or principal.catalog.user_type(oid) is not None else None
+
+
+def _type_by_name(context: Context, name: str) -> int:
+    return int(type_by_oid(oids.REGTYPE).input(name, -1, context))
+
+
+class Family(NamedTuple):
+    """One kind of object: its privileges' letters, how to find it by name, what a role may do with it."""
+
+    letters: dict[str, str]
+    by_name: Callable[[Context, str], int]
+    rights: Callable[[Principal, int], Rights | None]
+
+
+def _fixed_family(relation: str, kind: str, privilege: str, *, public: bool) -> Family:
+    """Make the family for objects that cannot be created or granted: only those of the bootstrap superuser exist."""
+    letter = privilege[0]
+
+    def by_name(context: Context, name: str) -> int:
+        oid: int | None = next((row[0] for row in catalog_rows.builtin_rows(relation) if row[1] == name), None)
+        if oid is None:
+            raise SqlError("42704", f'{kind} "{name}" does not exist')
+        return oid
+
+    def rights(principal: Principal, oid: int) -> Rights | None:
+        if all(row[0] != oid for row in catalog_rows.builtin_rows(relation)):
+            return None
+        if principal.has_rights_of(BOOTSTRAP_ROLE_OID) or principal.is_superuser:
+            return frozenset({letter, f"{letter}*"})
+        return frozenset(letter if public else "")
+
+    return Family({privilege: letter}, by_name, rights)
+
+
+_TABLE_LETTERS = {
+    "SELECT": "r", "INSERT": "a", "UPDATE": "w", "DELETE": "d", "TRUNCATE": "D", "REFERENCES": "x", "TRIGGER": "t",
+    "HISTORY": "H",
+}  # fmt: skip
+_COLUMN_LETTERS = {"SELECT": "r", "INSERT": "a", "UPDATE": "w", "REFERENCES": "x"}
+FAMILIES: dict[str, Family] = {
+    "has_table_privilege": Family(_TABLE_LETTERS, _relation_by_name, _relation),
+    "has_any_column_privilege": Family(_COLUMN_LETTERS, _relation_by_name, _any_column),
+    "has_sequence_privilege": Family({"USAGE": "U", "SELECT": "r", "UPDATE": "w"}, _relation_by_name, _relation),
+    "has_schema_privilege": Family({"CREATE": "C", "USAGE": "U"}, _schema_by_name, _schema),
+    "has_database_privilege": Family(
+        {"CREATE": "C", "CONNECT": "c", "TEMPORARY": "T", "TEMP": "T"}, _database_by_name, _database
+    ),
+    "has_function_privilege": Family({"EXECUTE": "X"}, _function_by_name, _function),
+    "has_type_privilege": Family({"USAGE": "U"}, _type_by_name, _type),
+    "has_language_privilege": _fixed_family("pg_language", "language", "USAGE", public=True),
+    "has_tablespace_privilege": _fixed_family("pg_tablespace", "tablespace", "CREATE", public=False),
+    "has_server_privilege": _fixed_family("pg_foreign_server", "server", "USAGE", public=False),
+    "has_foreign_data_wrapper_privilege": _fixed_family(
+        "pg_foreign_data_wrapper", "foreign-data wrapper", "USAGE", public=False
+    ),
+}
+
+
+def parse_privileges(text: str, letters: dict[str, str]) -> list[str]:
+    """The letter of each privilege in a list separated by commas, with `*` for its grant option; 22023 for an unknown one."""
+    result = []
+    for part in text.split(","):
+        name = part.strip().upper()
+        plain = name.removesuffix("WITH GRANT OPTION").rstrip() if name.endswith(" WITH GRANT OPTION") else name
+        if plain not in letters:
+            raise SqlError("22023", f'unrecognized privilege type: "{part.strip()}"')
+        result.append(letters[plain] + ("*" if plain != name else ""))
+    return result
+
+
+def _check_sequence(context: Context, oid: int) -> None:
+    item = context.catalog.objects.get(oid)
+    if isinstance(item, Table | View):
+        raise SqlError("42809", f'"{item.name}" is not a sequence')
+
+
+def _register(name: str, family: Family) -> None:
+    def ask(context: Context, principal: Principal, target: str | int, privileges: str) -> bool | None:
+        of_sequence = name == "has_sequence_privilege"
+        if of_sequence:
+            parse_privileges(
+                privileges, family.letters
+            )  # which errors come first; the others look for the object before
+        oid = family.by_name(context, target) if isinstance(target, str) else target
+        wanted = parse_privileges(privileges, family.letters)
+        if of_sequence:
+            _check_sequence(context, oid)
+        held = family.rights(principal, oid)
+        return None if held is None else not held.isdisjoint(wanted)
+
+    def for_current(context: Context, target: str | int, privileges: str) -> bool | None:
+        return ask(context, context.principal, target, privileges)
+
+    def for_role(context: Context, role: str | int, target: str | int, privileges: str) -> bool | None:
+        return ask(context, _principal(context, role), target, privileges)
+
+    scalar(f"{name}(text,text)", f"{name}(oid,text)", context=True)(for_current)
+    for role_type in ("name", "oid"):
+        scalar(f"{name}({role_type},text,text)", f"{name}({role_type},oid,text)", context=True)(for_role)
+
+
+for _name, _family in FAMILIES.items():
+    _register(_name, _family)
+
+
+@scalar("has_parameter_privilege(name,text,text)", "has_parameter_privilege(oid,text,text)", context=True)
+def has_parameter_privilege(context: Context, role: str | int, parameter: str, privileges: str) -> bool:
+    """Privileges on parameters cannot be granted, so only superusers have them."""
+    parse_privileges(privileges, {"SET": "s", "ALTER SYSTEM": "A"})
+    return _principal(context, role).is_superuser
+
+
+@scalar("has_parameter_privilege(text,text)", context=True)
+def has_own_parameter_privilege(context: Context, parameter: str, privileges: str) -> bool:
+    return has_parameter_privilege(context, context.role_oid, parameter, privileges)
+
+
+# ── columns ─────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def _column_number(context: Context, relation: int, column: str | int) -> int | None:
+    """The attribute number; None where there is no such relation or number, 42703 for an unknown name."""
+    system = find_by_oid(relation)
+    item = context.catalog.objects.get(relation)
+    if system is not None:
+        numbers = {name: number for number, (name, _, _) in enumerate(system.columns, 1)}
+    elif isinstance(item, (Table, View)):
+        numbers = {definition.name: definition.number for definition in item.columns if not definition.dropped}
+    else:
+        return None
+    if isinstance(column, int):
+        return column if column in numbers.values() else None
+    if column not in numbers:
+        shown = system.name if system is not None else getattr(item, "name", "")
+        raise SqlError("42703", f'column "{column}" of relation "{shown}" does not exist')
+    return numbers[column]
+
+
+def _column_privilege(
+    context: Context, principal: Principal, relation: str | int, column: str | int, privileges: str
+) -> bool | None:
+    oid = _relation_by_name(context, relation) if isinstance(relation, str) else relation
+    number = _column_number(context, oid, column)
+    wanted = parse_privileges(privileges, _COLUMN_LETTERS)
+    held = _relation(principal, oid)
+    if number is None or held is None:
+        return None
+    item = principal.catalog.objects.get(oid)
+    if isinstance(item, Table | View):
+        held |= principal.column_rights(item, number)
+    return not held.isdisjoint(wanted)
+
+
+def _current_column_privilege(context: Context, relation: str | int, column: str | int, privileges: str) -> bool | None:
+    return _column_privilege(context, context.principal, relation, column, privileges)
+
+
+def _role_column_privilege(
+    context: Context, role: str | int, relation: str | int, column: str | int, privileges: str
+) -> bool | None:
+    return _column_privilege(context, _principal(context, role), relation, column, privileges)
+
+
+for _relation_type in ("text", "oid"):
+    for _column_type in ("text", "int2"):
+        _tail = f"{_relation_type},{_column_type},text"
+        scalar(f"has_column_privilege({_tail})", context=True)(_current_column_privilege)
+        scalar(f"has_column_privilege(name,{_tail})", f"has_column_privilege(oid,{_tail})", context=True)(
+            _role_column_privilege
+        )
+
+
+# ── membership ──────────────────────────────────────────────────────────────────────────────────────────────────────
+
+_MEMBERSHIP = {"USAGE": has_privileges_of, "MEMBER": is_member_of, "SET": can_set_role}
+
+
+def _has_role(context: Context, member: int, role: int, privileges: str) -> bool:
+    questions = []
+    for part in privileges.split(","):
+        name = part.strip().upper()
+        plain = name.removesuffix(" WITH GRANT OPTION").removesuffix(" WITH ADMIN OPTION").rstrip()
+        if plain not in _MEMBERSHIP:
+            raise SqlError("22023", f'unrecognized privilege type: "{part.strip()}"')
+        questions.append(_MEMBERSHIP[plain] if plain == name else is_admin_of)
+    return any(question(context.authority, member, role) for question in questions)
+
+
+def _role_argument(context: Context, role: Any) -> int:
+    return _role_by_name(context, role) if isinstance(role, str) else int(role)
+
+
+@scalar("pg_has_role(name,text)", "pg_has_role(oid,text)", context=True)
+def pg_has_role(context: Context, role: str | int, privileges: str) -> bool:
+    return _has_role(context, context.role_oid, _role_argument(context, role), privileges)
+
+
+@scalar(
+    "pg_has_role(name,name,text)",
+    "pg_has_role(name,oid,text)",
+    "pg_has_role(oid,name,text)",
+    "pg_has_role(oid,oid,text)",
+    context=True,
+)
+def pg_has_role_of(context: Context, member: str | int, role: str | int, privileges: str) -> bool:
+    return _has_role(context, _role_argument(context, member), _role_argument(context, role), privileges)

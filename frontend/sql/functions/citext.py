@@ -1,0 +1,132 @@
+"""The extension citext (PostgreSQL's manual, F.9): texts whose letters' case does not matter where they are compared.
+
+A value is the text as it was written. Rows, keys, sorting and hashing know the type by its OID (`storage/catalog/type_oids.py`); here are its operators and
+functions. Patterns ignore case as `~~*` and `~*` do.
+"""
+
+from __future__ import annotations
+
+import operator
+import re
+from collections.abc import Iterable
+from functools import partial
+
+from frontend.builtin.registry import SCALARS, aggregate, scalar, set_returning
+from frontend.sql.functions import conversions, pattern_matching, strings
+from frontend.sql.functions.aggregates import KeyedExtreme
+from frontend.sql.functions.hashing import hash_text, hash_text_extended
+from frontend.types.network import full_text
+from storage.encoding.ascii_case import lower_ascii, upper_ascii
+
+_NAMES = {"lower_ascii": lower_ascii}
+
+_ORDERS = (("lt", "<"), ("le", "<="), ("gt", ">"), ("ge", ">="))
+
+for _name, _symbol in (
+    ("eq", "=="),
+    ("ne", "!="),
+    *_ORDERS,
+    *((f"pattern_{name}", symbol) for name, symbol in _ORDERS),
+):
+    _inline = f"(lower_ascii({{0}}) {_symbol} lower_ascii({{1}}))"
+    _compare = getattr(operator, _name[-2:])
+    scalar(f"citext.citext_{_name}(citext,citext)", inline=_inline, names=_NAMES)(
+        lambda left, right, compare=_compare: compare(lower_ascii(left), lower_ascii(right))
+    )
+
+for _name in ("texticregexeq", "texticregexne", "texticlike", "texticnlike"):
+    for _right in ("citext", "text"):
+        SCALARS[f"citext.{_name}(citext,{_right})"] = SCALARS[f"{_name}(text,text)"]
+
+aggregate("citext.min(citext)")(partial(KeyedExtreme, lower_ascii, operator.lt))
+aggregate("citext.max(citext)")(partial(KeyedExtreme, lower_ascii, operator.gt))
+
+
+@scalar("citext.citext_cmp(citext,citext)", "citext.citext_pattern_cmp(citext,citext)")
+def citext_cmp(left: str, right: str) -> int:
+    one, other = lower_ascii(left), lower_ascii(right)
+    return (one > other) - (one < other)
+
+
+@scalar("citext.citext_hash(citext)")
+def citext_hash(text: str) -> int:
+    return hash_text(lower_ascii(text))
+
+
+@scalar("citext.citext_hash_extended(citext,int8)")
+def citext_hash_extended(text: str, seed: int) -> int:
+    return hash_text_extended(lower_ascii(text), seed)
+
+
+@scalar("citext.citext_smaller(citext,citext)")
+def citext_smaller(left: str, right: str) -> str:
+    return left if lower_ascii(left) < lower_ascii(right) else right
+
+
+@scalar("citext.citext_larger(citext,citext)")
+def citext_larger(left: str, right: str) -> str:
+    return left if lower_ascii(left) > lower_ascii(right) else right
+
+
+# ── functions of text that ignore case, unless their flags say `c` ──────────────────────────────────────────────────
+
+
+def _flags(flags: str) -> str:
+    return flags if "c" in flags else flags + "i"
+
+
+@scalar("citext.regexp_match(citext,citext)", "citext.regexp_match(citext,citext,text)")
+def regexp_match(text: str, pattern: str, flags: str = "") -> list[str | None] | None:
+    return pattern_matching.regexp_match(text, pattern, _flags(flags))
+
+
+@set_returning("citext.regexp_matches(citext,citext)", "citext.regexp_matches(citext,citext,text)")
+def regexp_matches(text: str, pattern: str, flags: str = "") -> Iterable[list[str | None]]:
+    return pattern_matching.regexp_matches(text, pattern, _flags(flags))
+
+
+@scalar("citext.regexp_replace(citext,citext,text)", "citext.regexp_replace(citext,citext,text,text)")
+def regexp_replace(text: str, pattern: str, replacement: str, flags: str = "") -> str:
+    return pattern_matching.regexp_replace_flags(text, pattern, replacement, _flags(flags))
+
+
+@scalar("citext.regexp_split_to_array(citext,citext)", "citext.regexp_split_to_array(citext,citext,text)")
+def regexp_split_to_array(text: str, pattern: str, flags: str = "") -> list[str]:
+    return pattern_matching.regexp_split_to_array(text, pattern, _flags(flags))
+
+
+@set_returning("citext.regexp_split_to_table(citext,citext)", "citext.regexp_split_to_table(citext,citext,text)")
+def regexp_split_to_table(text: str, pattern: str, flags: str = "") -> Iterable[str]:
+    return pattern_matching.regexp_split_to_table(text, pattern, _flags(flags))
+
+
+def _literally(text: str) -> str:
+    """A pattern for the text itself."""
+    return re.sub(r"([^a-zA-Z_0-9])", r"\\\1", text)
+
+
+@scalar("citext.strpos(citext,citext)")
+def strpos(text: str, part: str) -> int:
+    return strings.strpos(lower_ascii(text), lower_ascii(part))
+
+
+@scalar("citext.replace(citext,citext,citext)")
+def replace(text: str, old: str, new: str) -> str:
+    return pattern_matching.regexp_replace_flags(text, _literally(old), new, "gi")
+
+
+@scalar("citext.split_part(citext,citext,int4)")
+def split_part(text: str, delimiter: str, number: int) -> str | None:
+    parts = pattern_matching.regexp_split_to_array(text, _literally(delimiter), "i")
+    return parts[number - 1] if 0 < number <= len(parts) else None
+
+
+@scalar("citext.translate(citext,citext,text)")
+def translate(text: str, characters: str, replacements: str) -> str:
+    small = strings.translate(text, lower_ascii(characters), replacements)
+    return strings.translate(small, upper_ascii(characters), replacements)
+
+
+scalar("citext.citext(bool)")(conversions.bool_to_text)
+scalar("citext.citext(bpchar)")(conversions.bpchar_to_text)
+scalar("citext.citext(inet)")(full_text)

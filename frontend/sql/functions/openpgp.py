@@ -1,0 +1,259 @@
+"""pgp_sym_encrypt, pgp_sym_decrypt and armor of the extension pgcrypto: OpenPGP messages that a password protects (RFC 4880).
+
+    SKESK   how the key follows from the password: salted and hashed again and again
+    SEIPD   AES in CFB mode over: 16 random bytes, their last two again, one packet, the SHA-1 of all that
+              └─ literal data, maybe compressed
+
+What pgcrypto and gpg write with AES can be read. Public keys, other ciphers and rarer options are refused by name.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import hmac
+import os
+import zlib
+from typing import NamedTuple
+
+from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
+
+from frontend.builtin.registry import scalar
+from frontend.errors import SqlError, unsupported
+from frontend.evaluation.large_values import heavy
+from storage.encoding.ascii_case import lower_ascii
+
+_LITERAL, _COMPRESSED, _PROTECTED, _KEY, _CHECK = 11, 8, 18, 3, 19
+_CIPHERS = {"aes": 7, "aes128": 7, "aes192": 8, "aes256": 9}
+_KEY_BYTES = {7: 16, 8: 24, 9: 32}
+_DIGESTS = {1: "md5", 2: "sha1", 8: "sha256", 9: "sha384", 10: "sha512"}
+_BLOCK_BYTES = 16
+_COUNT = 0x60  # 65,536 bytes go through the hash
+
+
+class _Options(NamedTuple):
+    cipher: int = 7
+    compression: int = 0
+
+
+def _options(text: str) -> _Options:
+    chosen = _Options()
+    for item in text.split(","):
+        name, _, value = [part.strip() for part in lower_ascii(item).partition("=")]
+        if not name:
+            continue
+        if name == "cipher-algo" and value in _CIPHERS:
+            chosen = chosen._replace(cipher=_CIPHERS[value])
+        elif name == "compress-algo" and value in ("0", "1", "2"):
+            chosen = chosen._replace(compression=int(value))
+        else:
+            raise unsupported(f'the option "{item.strip()}" of pgp_sym_encrypt and pgp_sym_decrypt')
+    return chosen
+
+
+def _corrupt() -> SqlError:
+    return SqlError("39000", "Wrong key or corrupt data")
+
+
+def _key_of(password: str, digest: str, salt: bytes, count: int, size: int) -> bytes:
+    """String-to-key: the password, salted and repeated up to `count` bytes, through the digest."""
+    piece = salt + password.encode()
+    repeated = (piece * (count // len(piece) + 1))[: max(count, len(piece))]
+    key = b""
+    while len(key) < size:
+        zeros = bytes(len(key) // hashlib.new(digest, usedforsecurity=False).digest_size)
+        key += hashlib.new(digest, zeros + repeated, usedforsecurity=False).digest()
+    return key[:size]
+
+
+def _enciphered(key: bytes, text: bytes) -> bytes:
+    """CFB mode, beginning with zeros: each block is mixed with what the one before it has become. `cryptography` is about to lose the mode."""
+    encrypt = Cipher(algorithms.AES(key), modes.ECB()).encryptor().update  # a block at a time
+    blocks = []
+    last = bytes(_BLOCK_BYTES)
+    for place in range(0, len(text), _BLOCK_BYTES):
+        last = _mixed(text[place : place + _BLOCK_BYTES], encrypt(last))
+        blocks.append(last)
+    return b"".join(blocks)
+
+
+def _deciphered(key: bytes, data: bytes) -> bytes:
+    whole = bytes(_BLOCK_BYTES) + data[: len(data) // _BLOCK_BYTES * _BLOCK_BYTES]
+    return _mixed(data, Cipher(algorithms.AES(key), modes.ECB()).encryptor().update(whole))  # likewise
+
+
+def _mixed(data: bytes, stream: bytes) -> bytes:
+    return (int.from_bytes(data) ^ int.from_bytes(stream[: len(data)])).to_bytes(len(data))
+
+
+# ── writing ─────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def _packet(tag: int, body: bytes) -> bytes:
+    size = len(body)
+    if size < 192:
+        length = bytes([size])
+    elif size < 8384:
+        length = bytes([(size - 192 >> 8) + 192, size - 192 & 255])
+    else:
+        length = b"\xff" + size.to_bytes(4)
+    return bytes([0xC0 | tag]) + length + body
+
+
+def _encrypt(data: bytes, kind: bytes, password: str, options: str) -> bytes:
+    heavy(len(data) * 32)
+    cipher, compression = _options(options)
+    salt = os.urandom(8)
+    key = _key_of(password, "sha1", salt, _count(_COUNT), _KEY_BYTES[cipher])
+    plain = _packet(_LITERAL, kind + bytes(5) + data)
+    if compression:
+        packed = zlib.compress(plain, wbits=-15 if compression == 1 else 15)
+        plain = _packet(_COMPRESSED, bytes([compression]) + packed)
+    start = os.urandom(_BLOCK_BYTES)
+    text = start + start[-2:] + plain + bytes([0xC0 | _CHECK, 20])
+    body = b"\x01" + _enciphered(key, text + hashlib.sha1(text, usedforsecurity=False).digest())
+    return _packet(_KEY, bytes([4, cipher, 3, 2]) + salt + bytes([_COUNT])) + _packet(_PROTECTED, body)
+
+
+def _count(octet: int) -> int:
+    return (16 + (octet & 15)) << ((octet >> 4) + 6)
+
+
+# ── reading ─────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def _packets(data: bytes) -> list[tuple[int, bytes]]:
+    """(tag, body) of each packet, in either format, bodies in parts put together."""
+    found = []
+    place = 0
+    try:
+        while place < len(data):
+            header = data[place]
+            place += 1
+            if not header & 0x80:
+                raise _corrupt()
+            if not header & 0x40:
+                width = 1 << (header & 3)
+                size = len(data) - place if width == 8 else int.from_bytes(data[place : place + width])
+                place += 0 if width == 8 else width
+                found.append((header >> 2 & 15, data[place : place + size]))
+                place += size
+                continue
+            body = b""
+            while True:
+                first = data[place]
+                size, width = first, 1
+                if 192 <= first < 224:
+                    size, width = (first - 192 << 8) + data[place + 1] + 192, 2
+                elif first == 255:
+                    size, width = int.from_bytes(data[place + 1 : place + 5]), 5
+                elif first >= 224:
+                    size = 1 << (first & 31)
+                place += width
+                body += data[place : place + size]
+                place += size
+                if not 224 <= first < 255:
+                    break
+            found.append((header & 63, body))
+    except IndexError:
+        raise _corrupt() from None
+    return found
+
+
+def _decrypt(message: bytes, password: str, options: str) -> tuple[bytes, bytes]:
+    """(kind, data) of the literal packet inside."""
+    heavy(len(message))
+    _options(options)
+    packets = dict(_packets(message))
+    head, body = packets.get(_KEY, b""), packets.get(_PROTECTED, b"")
+    if len(head) < 4 or not body:
+        raise _corrupt()
+    if head[1] not in _KEY_BYTES or head[3] not in _DIGESTS or head[2] not in (0, 1, 3) or len(head) > 13:
+        raise unsupported("this kind of OpenPGP message")
+    salt, count = head[4:12] if head[2] else b"", _count(head[12]) if head[2] == 3 else 0
+    text = _deciphered(_key_of(password, _DIGESTS[head[3]], salt, count, _KEY_BYTES[head[1]]), body[1:])
+    digest = hashlib.sha1(text[:-20], usedforsecurity=False).digest()
+    if len(text) < 40 or text[14:16] != text[16:18] or not hmac.compare_digest(digest, text[-20:]):
+        raise _corrupt()
+    tag, inner = _packets(text[18:-22])[0]
+    if tag == _COMPRESSED:
+        if inner[0] not in (1, 2):
+            raise unsupported("this compression of an OpenPGP message")
+        tag, inner = _packets(_unpacked(inner[1:], -15 if inner[0] == 1 else 15))[0]
+    if tag != _LITERAL:
+        raise _corrupt()
+    return inner[:1], inner[6 + inner[1] :]
+
+
+def _unpacked(data: bytes, window_bits: int) -> bytes:
+    heavy(len(data) * 16)
+    try:
+        return zlib.decompress(data, wbits=window_bits)
+    except zlib.error:
+        raise _corrupt() from None
+
+
+# ── functions ───────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+@scalar("pgcrypto.pgp_sym_encrypt(text,text)", "pgcrypto.pgp_sym_encrypt(text,text,text)")
+def pgp_sym_encrypt(data: str, password: str, options: str = "") -> bytes:
+    return _encrypt(data.encode(), b"t", password, options)
+
+
+@scalar("pgcrypto.pgp_sym_encrypt_bytea(bytea,text)", "pgcrypto.pgp_sym_encrypt_bytea(bytea,text,text)")
+def pgp_sym_encrypt_bytea(data: bytes, password: str, options: str = "") -> bytes:
+    return _encrypt(data, b"b", password, options)
+
+
+@scalar("pgcrypto.pgp_sym_decrypt(bytea,text)", "pgcrypto.pgp_sym_decrypt(bytea,text,text)")
+def pgp_sym_decrypt(message: bytes, password: str, options: str = "") -> str:
+    kind, data = _decrypt(message, password, options)
+    if kind == b"b":
+        raise SqlError("39000", "Not text data")
+    try:
+        return data.decode()
+    except UnicodeDecodeError:
+        raise _corrupt() from None
+
+
+@scalar("pgcrypto.pgp_sym_decrypt_bytea(bytea,text)", "pgcrypto.pgp_sym_decrypt_bytea(bytea,text,text)")
+def pgp_sym_decrypt_bytea(message: bytes, password: str, options: str = "") -> bytes:
+    return _decrypt(message, password, options)[1]
+
+
+_BEGIN, _END = "-----BEGIN PGP MESSAGE-----", "-----END PGP MESSAGE-----"
+
+
+@scalar("pgcrypto.armor(bytea)")
+def armor(data: bytes) -> str:
+    heavy(len(data) * 2)
+    text = base64.b64encode(data).decode()
+    lines = [text[place : place + 76] for place in range(0, len(text), 76)]
+    return "\n".join([_BEGIN, "", *lines, f"={base64.b64encode(_checksum(data)).decode()}", _END, ""])
+
+
+def _checksum(data: bytes) -> bytes:
+    """CRC-24."""
+    value = 0xB704CE
+    for octet in data:
+        value ^= octet << 16
+        for _ in range(8):
+            value = value << 1 ^ (0x1864CFB if value & 0x800000 else 0)
+    return (value & 0xFFFFFF).to_bytes(3)
+
+
+@scalar("pgcrypto.dearmor(text)")
+def dearmor(text: str) -> bytes:
+    heavy(len(text))
+    lines = [line.strip() for line in text.splitlines()]
+    try:
+        begin = next(place for place, line in enumerate(lines) if line.startswith("-----BEGIN PGP "))
+        start = lines.index("", begin) + 1
+        end = next(place for place, line in enumerate(lines) if place >= start and line.startswith("="))
+        data = base64.b64decode("".join(lines[start:end]), validate=True)
+        if not hmac.compare_digest(base64.b64decode(lines[end][1:]), _checksum(data)):
+            raise ValueError(lines[end])
+    except (StopIteration, ValueError):
+        raise SqlError("39000", "Corrupt ascii-armor") from None
+    return data

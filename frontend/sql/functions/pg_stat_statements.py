@@ -1,0 +1,40 @@
+"""The functions of the extension pg_stat_statements. Its view is made of the first one."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from decimal import Decimal
+from typing import Any
+
+from frontend.builtin.registry import scalar, set_returning
+from frontend.errors import SqlError
+from frontend.evaluation.context import Context
+from storage.catalog.objects import READ_ALL_STATS_ROLE_OID
+
+_NEVER = (0,) * 10 + (0.0,) * 4 + (0, 0, Decimal(0)) + (0, 0.0) * 4
+"""Buffers, their times, the write-ahead log, and just-in-time compilation: there is none of it, or it is nobody's in particular."""
+
+
+@set_returning("pg_stat_statements.pg_stat_statements(bool)", context=True)
+def pg_stat_statements(context: Context, with_text: bool) -> Iterator[tuple[Any, ...]]:
+    principal = context.principal
+    sees_all = principal.has_rights_of(READ_ALL_STATS_ROLE_OID)
+    for each in context.system.statements():
+        is_seen = sees_all or principal.has_rights_of(each.role)
+        text = (each.text if is_seen else "<insufficient privilege>") if with_text else None
+        yield (
+            each.role, each.database, True, each.number if is_seen else None, text, 0, 0.0, 0.0, 0.0, 0.0, 0.0,
+            each.calls, each.total_ms, each.min_ms, each.max_ms, each.mean_ms, each.deviation_ms, None, *_NEVER,
+        )  # fmt: skip
+
+
+@scalar("pg_stat_statements.pg_stat_statements_reset()", context=True)
+def reset_all(context: Context) -> None:
+    reset(context, 0, 0, 0)
+
+
+@scalar("pg_stat_statements.pg_stat_statements_reset(oid,oid,int8)", context=True)
+def reset(context: Context, role: int, database: int, number: int) -> None:
+    if not context.principal.is_superuser:
+        raise SqlError("42501", "permission denied for function pg_stat_statements_reset")
+    context.system.reset_statements(role, database, number)

@@ -1,0 +1,227 @@
+"""The extension pg_trgm (PostgreSQL's manual, F.35): how alike texts are, by the groups of three characters that they have in common."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import cache
+
+from frontend.builtin.registry import scalar
+from frontend.errors import SqlError
+from frontend.evaluation.context import Context
+from frontend.evaluation.large_values import heavy
+from frontend.types.floats import round_to_float4
+from frontend.types.trigrams import trigrams, words_of
+
+
+def _words(text: str) -> list[list[str]]:
+    heavy(len(text) * 16)
+    return words_of(text)
+
+
+def _groups(text: str) -> set[str]:
+    heavy(len(text) * 16)
+    return trigrams(text)
+
+
+# ── what a text has ─────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+@scalar("pg_trgm.show_trgm(text)")
+def show_trgm(text: str) -> list[str]:
+    return [_shown(packed) for packed in sorted(map(_packed, _groups(text)), key=_signed)]
+
+
+def _packed(group: str) -> bytes:
+    """Three bytes: the characters, or three of their checksum where they take more."""
+    data = group.encode()
+    return data if len(data) == 3 else _checksum(data).to_bytes(4, "little")[:3]
+
+
+def _signed(packed: bytes) -> list[int]:
+    """PostgreSQL compares these bytes as signed characters."""
+    return [octet - 256 if octet > 127 else octet for octet in packed]
+
+
+def _shown(packed: bytes) -> str:
+    text = packed.decode("latin-1")
+    if all(character == " " or (character.isascii() and character.isalnum()) for character in text):
+        return text
+    return f"0x{packed.hex()}"
+
+
+@cache
+def _checksum_table() -> list[int]:
+    """CRC-32's usual table."""
+    return [_table_entry(octet) for octet in range(256)]
+
+
+def _table_entry(octet: int) -> int:
+    for _ in range(8):
+        octet = octet >> 1 ^ (0xEDB88320 if octet & 1 else 0)
+    return octet
+
+
+def _checksum(data: bytes) -> int:
+    """PostgreSQL's «legacy» CRC-32: the table of one variant, used as the other is."""
+    table = _checksum_table()
+    value = 0xFFFFFFFF
+    for octet in data:
+        value = table[(value >> 24 ^ octet) & 0xFF] ^ (value << 8 & 0xFFFFFFFF)
+    return value ^ 0xFFFFFFFF
+
+
+# ── how alike two are ───────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def _ratio(common: int, first: int, second: int) -> float:
+    return round_to_float4(common / (first + second - common))
+
+
+@scalar("pg_trgm.similarity(text,text)")
+def similarity(left: str, right: str) -> float:
+    one, two = _groups(left), _groups(right)
+    return _ratio(len(one & two), len(one), len(two)) if one and two else 0.0
+
+
+@scalar("pg_trgm.word_similarity(text,text)")
+def word_similarity(words: str, text: str) -> float:
+    return _best_extent(_groups(words), _words(text), whole_words=False)
+
+
+@scalar("pg_trgm.strict_word_similarity(text,text)")
+def strict_word_similarity(words: str, text: str) -> float:
+    return _best_extent(_groups(words), _words(text), whole_words=True)
+
+
+def _best_extent(wanted: set[str], words: Iterable[list[str]], *, whole_words: bool) -> float:
+    """The greatest similarity that a continuous extent of the second text has; of `whole_words`, or between any groups.
+
+    One pass, as PostgreSQL does it (iterate_word_similarity): for each end that the extent may have, its beginning only moves on.
+    """
+    groups: list[str] = []
+    begins: set[int] = set()
+    ends: set[int] = set()
+    for word in words:
+        begins.add(len(groups))
+        groups += word
+        ends.add(len(groups) - 1)
+    if not wanted or not groups:
+        return 0.0
+    last: dict[str, int] = {}
+    lower = 0 if whole_words else -1
+    distinct = common = 0
+    best = 0.0
+    for place, group in enumerate(groups):
+        found = group in wanted
+        if lower >= 0 or found:
+            if group not in last:
+                distinct += 1
+                common += found
+            last[group] = place
+        if not (place in ends if whole_words else found):
+            continue
+        if lower < 0:
+            lower, distinct = place, 1
+        current = _ratio(common, len(wanted), distinct)
+        rest, rest_common, before = distinct, common, lower
+        for start in range(lower, place + 1):
+            if not whole_words or start in begins:
+                candidate = _ratio(rest_common, len(wanted), rest)
+                if candidate > current:
+                    current, distinct, lower, common = candidate, rest, start, rest_common
+            if last.get(groups[start]) == start:
+                rest -= 1
+                rest_common -= groups[start] in wanted
+        best = max(best, current)
+        for start in range(before, lower):
+            if last.get(groups[start]) == start:
+                del last[groups[start]]
+    return best
+
+
+# ── operators and their thresholds ──────────────────────────────────────────────────────────────────────────────────
+
+_THRESHOLDS = {
+    "pg_trgm.similarity_threshold": 0.3,
+    "pg_trgm.word_similarity_threshold": 0.6,
+    "pg_trgm.strict_word_similarity_threshold": 0.5,
+}
+
+
+def threshold(context: Context, name: str) -> float:
+    """The setting's value; 22023 where it is none between 0 and 1."""
+    text = context.get_setting(name)
+    if not text:
+        return _THRESHOLDS[name]
+    try:
+        value = float(text)
+    except ValueError:
+        raise SqlError("22023", f'invalid value for parameter "{name}": "{text}"') from None
+    if not 0 <= value <= 1:
+        raise SqlError("22023", f'{value:g} is outside the valid range for parameter "{name}" (0 .. 1)')
+    return value
+
+
+@scalar("pg_trgm.show_limit()", context=True)
+def show_limit(context: Context) -> float:
+    return round_to_float4(threshold(context, "pg_trgm.similarity_threshold"))
+
+
+@scalar("pg_trgm.set_limit(float4)", context=True)
+def set_limit(context: Context, limit: float) -> float:
+    if not 0 <= limit <= 1:
+        raise SqlError(
+            "22023", f'{limit:g} is outside the valid range for parameter "pg_trgm.similarity_threshold" (0 .. 1)'
+        )
+    context.set_setting("pg_trgm.similarity_threshold", f"{limit:g}", False)
+    return show_limit(context)
+
+
+@scalar("pg_trgm.similarity_op(text,text)", context=True)
+def similarity_op(context: Context, left: str, right: str) -> bool:
+    return similarity(left, right) >= show_limit(context)
+
+
+@scalar("pg_trgm.word_similarity_op(text,text)", context=True)
+def word_similarity_op(context: Context, words: str, text: str) -> bool:
+    return word_similarity(words, text) >= threshold(context, "pg_trgm.word_similarity_threshold")
+
+
+@scalar("pg_trgm.word_similarity_commutator_op(text,text)", context=True)
+def word_similarity_commutator_op(context: Context, text: str, words: str) -> bool:
+    return word_similarity_op(context, words, text)
+
+
+@scalar("pg_trgm.strict_word_similarity_op(text,text)", context=True)
+def strict_word_similarity_op(context: Context, words: str, text: str) -> bool:
+    return strict_word_similarity(words, text) >= threshold(context, "pg_trgm.strict_word_similarity_threshold")
+
+
+@scalar("pg_trgm.strict_word_similarity_commutator_op(text,text)", context=True)
+def strict_word_similarity_commutator_op(context: Context, text: str, words: str) -> bool:
+    return strict_word_similarity_op(context, words, text)
+
+
+@scalar("pg_trgm.similarity_dist(text,text)")
+def similarity_dist(left: str, right: str) -> float:
+    return round_to_float4(1 - similarity(left, right))
+
+
+@scalar("pg_trgm.word_similarity_dist_op(text,text)")
+def word_similarity_dist_op(words: str, text: str) -> float:
+    return round_to_float4(1 - word_similarity(words, text))
+
+
+@scalar("pg_trgm.word_similarity_dist_commutator_op(text,text)")
+def word_similarity_dist_commutator_op(text: str, words: str) -> float:
+    return word_similarity_dist_op(words, text)
+
+
+@scalar("pg_trgm.strict_word_similarity_dist_op(text,text)")
+def strict_word_similarity_dist_op(words: str, text: str) -> float:
+    return round_to_float4(1 - strict_word_similarity(words, text))
+
+
+@scalar("pg_trgm.strict_word_similarity_dist_commutator_op(text,text)")
+def strict_word_similarity_dist_commutator_op(text: str, words: str) -> float:
+    return strict_word_similarity_dist_op(words, text)

@@ -1,0 +1,86 @@
+"""Server signalling functions (PostgreSQL's manual, 9.28.2): ending what another session of this node does, or the session.
+
+A role that has the rights of the session's role may do that, and pg_signal_backend; to superusers' sessions only superusers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from typing import NamedTuple
+
+from frontend.access.memberships import is_superuser
+from frontend.builtin.registry import scalar
+from frontend.errors import SqlError
+from frontend.evaluation.context import Context
+from storage.catalog.objects import SIGNAL_BACKEND_ROLE_OID
+
+WAIT_SECONDS = 0.01
+
+
+class _Signal(NamedTuple):
+    """What refusals call it."""
+
+    action: str
+    of_others: str
+    whose: str
+    of_this: str
+
+
+_CANCEL = _Signal("cancel query", "cancel queries", "whose query is being canceled", "cancel this query")
+_TERMINATE = _Signal(
+    "terminate process", "terminate processes", "whose process is being terminated", "terminate this process"
+)
+
+
+@scalar("pg_cancel_backend(int4)", context=True)
+def pg_cancel_backend(context: Context, process_id: int) -> bool:
+    """Cancel what the session runs; true where there is such a session, also if it runs nothing."""
+    if not _may_signal(context, process_id, _CANCEL):
+        return False
+    context.system.cancel(process_id)
+    return True
+
+
+@scalar("pg_terminate_backend(int4,int8)", context=True, blocking=True)
+def pg_terminate_backend(context: Context, process_id: int, timeout_ms: int) -> Generator[float, None, bool]:
+    """End a session. With a timeout above 0 it waits until the session is gone, and says whether it is."""
+    if timeout_ms < 0:
+        raise SqlError("22003", '"timeout" must not be negative')
+    if not _may_signal(context, process_id, _TERMINATE):
+        return False
+    context.system.terminate(process_id)
+    waited = 0.0
+    while timeout_ms and context.system.role_of(process_id) is not None:
+        if waited * 1000 >= timeout_ms:
+            unit = "millisecond" if timeout_ms == 1 else "milliseconds"
+            context.notice(
+                "01000",
+                f"backend with PID {process_id} did not terminate within {timeout_ms} {unit}",
+                severity="WARNING",
+            )
+            return False
+        yield WAIT_SECONDS
+        waited += WAIT_SECONDS
+    return True
+
+
+def _may_signal(context: Context, process_id: int, signal: _Signal) -> bool:
+    """False where there is no such session; 42501 where it is not for the current role to signal."""
+    role = context.system.role_of(process_id)
+    if role is None:
+        context.notice("01000", f"PID {process_id} is not a PostgreSQL backend process", severity="WARNING")
+        return False
+    principal = context.principal
+    if is_superuser(context.authority, role):
+        allowed = principal.is_superuser
+        who = "the SUPERUSER attribute"
+        detail = f"Only roles with {who} may {signal.of_others} of roles with {who}."
+    else:
+        allowed = principal.has_rights_of(role) or principal.has_rights_of(SIGNAL_BACKEND_ROLE_OID)
+        detail = (
+            f'Only roles with privileges of the role {signal.whose} or with privileges of the "pg_signal_backend" role may '
+            f"{signal.of_this}."
+        )
+    if not allowed:
+        raise SqlError("42501", f"permission denied to {signal.action}", detail=detail)
+    return True

@@ -1,0 +1,821 @@
+"""Access paths: which index, which part of it, and which conditions that answers.
+
+A condition counts for a key column when it compares the column (or the index's expression, structurally equal) with something
+that does not depend on the scanned row: `=`, `<` and their kin of a type in the column's operator family, IN lists,
+= ANY (array), IS NULL, IS NOT NULL, a pattern with a fixed prefix, a boolean column by itself. For each index the conditions are
+lined up with its key: equalities first, then one list of values, then one range.
+What the path answers exactly is not tested again.
+
+    cost     rows read × (0.5 from the table itself, 3 through an index: each entry costs a point read)
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from typing import Any, Protocol
+
+from frontend.errors import SqlError
+from frontend.evaluation.context import plain_context
+from frontend.sql.compiler.expressions import hashable
+from frontend.sql.compiler.key_conversions import BETWEEN_TYPES, OF_PATTERNS
+from frontend.sql.executor.gin import operator_class
+from frontend.sql.executor.key_types import is_alike
+from frontend.sql.plan import logical, walk
+from frontend.sql.plan.physical import AccessPath, Bound, ColumnCondition, Conversion, InvertedCondition, VirtualPath
+from frontend.sql.plan.walk import conjuncts
+from frontend.sql.planner.negations import inward
+from frontend.sql.planner.probes import Probes
+from frontend.types import oids
+from frontend.types.pg_type import type_facts
+from storage.catalog.objects import Catalog, Index, Table
+from storage.encoding.keys import KeyColumn, is_indexable
+from storage.optimizations import ENABLED
+
+RANGE_SHARE = 1 / 3
+BOTH_SHARE = 0.02
+PREFIX_SHARE = 0.02
+SEARCH_SHARE = 0.01
+ARMS_MAX = 16
+"""Of an OR: each has code of its own in the plan. A large table is worth one more for each `ROWS_PER_ARM` rows."""
+LARGE_ARMS_MAX = 200
+ROWS_PER_ARM = 100
+LIST_LENGTH = 10.0  # of an array that is not known yet
+DISTINCT_DEFAULT = 200.0
+ROW_COST = 0.5
+ENTRY_COST = 3.0
+SEEK_COST = 4.0
+
+_FLIPPED = {"=": "=", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
+_INTEGER_WIDTHS = {oids.INT2: 2, oids.INT4: 4, oids.INT8: 8}
+_STRINGS = frozenset([oids.TEXT, oids.VARCHAR])
+
+
+class Shares(Protocol):
+    """What share of a table's rows conditions leave, and which ways into it there are."""
+
+    probes: Probes
+
+    def shapes(self, scan: logical.Scan, *, inverted: bool = False) -> Sequence[KeyShape]:
+        """As the function `shapes`."""
+
+    def equal(self, key: logical.Expression, value: logical.Expression | None) -> float:
+        """Where `key` has one value; `value` None: where it is NULL."""
+
+    def among(self, key: logical.Expression, values: tuple[logical.Expression, ...]) -> float:
+        """Where `key` has one of the values."""
+
+    def in_array(self, key: logical.Expression, array: logical.Expression) -> float:
+        """Where `key` equals an element of the array."""
+
+    def between(
+        self,
+        key: logical.Expression,
+        low: logical.Expression | None,
+        high: logical.Expression | None,
+        *,
+        is_indexed: bool = False,
+    ) -> float:
+        """Where `key` is in a range; None: no bound on that side."""
+
+    def tightest(
+        self, key: logical.Expression, bounds: Sequence[logical.Expression], *, is_upper: bool
+    ) -> logical.Expression:
+        """Return the bound that leaves the fewest rows."""
+
+    def with_prefix(
+        self, key: logical.Expression, pattern: logical.Expression, convert: Conversion, default: float
+    ) -> float:
+        """Where `key` starts with the fixed prefix of a pattern."""
+
+    def share(self, condition: logical.Expression | None) -> float:
+        """Where the condition is TRUE."""
+
+
+@dataclass(frozen=True, slots=True)
+class Candidate:
+    """A path, its cost, and the conditions that it answers exactly."""
+
+    path: AccessPath
+    cost: float
+    answered: tuple[logical.Expression, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class KeyShape:
+    """An index as the planner sees it: its key over the scan's column ids."""
+
+    index: Index | None
+    expressions: tuple[logical.Expression | None, ...]
+    columns: tuple[KeyColumn, ...]
+    unique: bool
+    nulls_distinct: bool
+    predicate: tuple[logical.Expression, ...]
+
+
+def conjunction(parts: Sequence[logical.Expression]) -> logical.Expression | None:
+    """The AND of parts; None for none."""
+    if not parts:
+        return None
+    if len(parts) == 1:
+        return parts[0]
+    return logical.BooleanOperation(type=oids.BOOL, operator="and", arguments=tuple(parts))
+
+
+def filtered(plan: logical.Plan, conditions: Sequence[logical.Expression]) -> logical.Plan:
+    """The plan under these conditions."""
+    condition = conjunction(list(conditions))
+    if condition is None:
+        return plan
+    return logical.Filter(columns=plan.columns, input=plan, condition=condition)
+
+
+def has_subquery(node: object) -> bool:
+    """Whether a plan is run for an expression."""
+    return any(isinstance(item, walk.SUBQUERIES) for item in walk.walk(node))
+
+
+def stripped(expression: logical.Expression) -> logical.Expression:
+    """Without casts that neither equality nor order notices: varchar seen as text, integers made wider."""
+    while isinstance(expression, logical.Cast):
+        operand = expression.operand
+        strings = expression.path.method == "binary" and {expression.type, operand.type} <= _STRINGS
+        wider = _INTEGER_WIDTHS.get(operand.type, 9) < _INTEGER_WIDTHS.get(expression.type, 0)
+        if not (strings or wider):
+            break
+        expression = operand
+    return expression
+
+
+def shapes(scan: logical.Scan, catalog: Catalog | None, *, inverted: bool = False) -> list[KeyShape]:
+    """The ways into a table: its primary key and its valid indexes; or its inverted indexes."""
+    table = scan.table
+    ids = dict(zip(scan.attributes, scan.columns, strict=True))
+
+    def column_of(number: int) -> logical.Expression | None:
+        column = ids.get(number)
+        return None if column is None else logical.ColumnRef(type=column.type, typmod=column.typmod, id=column.id)
+
+    found: list[KeyShape] = []
+    if table.row_key and not inverted:
+        found.append(
+            KeyShape(
+                None,
+                tuple([column_of(number) for number in table.row_key]),
+                tuple([KeyColumn(table.columns[number - 1].type, nullable=False) for number in table.row_key]),
+                True,
+                False,
+                (),
+            )
+        )
+    if catalog is None:
+        return found
+    for oid in table.indexes:
+        index = catalog.objects.get(oid)
+        if not isinstance(index, Index) or index.holds_rows or not index.valid or (index.method == "gin") != inverted:
+            continue
+        bound = bound_parts(table, index, catalog)
+        if bound is None:
+            continue
+        replacements = {
+            number: expression for number in range(1, len(table.columns) + 1) if (expression := column_of(number))
+        }
+        expressions = tuple([_over_scan(part, replacements) for part in bound[0]])
+        predicate = [_over_scan(part, replacements) for part in bound[1]]
+        if any(part is None for part in predicate):
+            continue
+        columns = tuple(
+            [
+                KeyColumn(part.type, True, key.descending, key.nulls_first)
+                for part, key in zip(bound[0], index.key, strict=True)
+            ]
+        )
+        if not inverted and not all(is_indexable(column.type) for column in columns):
+            continue
+        found.append(
+            KeyShape(
+                index,
+                expressions,
+                columns,
+                index.exclusive,
+                not index.nulls_not_distinct,
+                tuple([part for part in predicate if part is not None]),
+            )
+        )
+    return found
+
+
+def _over_scan(
+    expression: logical.Expression, replacements: dict[int, logical.Expression]
+) -> logical.Expression | None:
+    """An expression over attribute numbers as one over the scan's ids; None where the scan does not have a column."""
+    if any(isinstance(item, logical.ColumnRef) and item.id not in replacements for item in walk.walk(expression)):
+        return None
+    return walk.substitute(expression, replacements)
+
+
+_parts: dict[int, tuple[Index, Table, tuple[Any, Any] | None]] = {}
+
+
+def bound_parts(
+    table: Table, index: Index, catalog: Catalog
+) -> tuple[tuple[logical.Expression, ...], tuple[logical.Expression, ...]] | None:
+    """(key parts, conjuncts of the predicate) over attribute numbers as column ids; None where they do not bind."""
+    known = _parts.get(id(index))
+    if known is not None and known[0] is index and known[1] is table:
+        return known[2]
+    if len(_parts) > 2000:
+        _parts.clear()
+    found = _bind_parts(table, index, catalog)
+    _parts[id(index)] = (index, table, found)
+    return found
+
+
+def _bind_parts(
+    table: Table, index: Index, catalog: Catalog
+) -> tuple[tuple[logical.Expression, ...], tuple[logical.Expression, ...]] | None:
+    keys: list[logical.Expression] = []
+    bind = _expression_binder(table, catalog)
+    try:
+        for part in index.key:
+            if part.number:
+                column = table.columns[part.number - 1]
+                keys.append(logical.ColumnRef(type=column.type, typmod=column.typmod, id=part.number))
+            else:
+                keys.append(bind(str(part.expression), "index expression"))
+        predicate = [] if index.predicate is None else conjuncts(bind(index.predicate, "index predicate"))
+    except SqlError:
+        return None  # an index that cannot be understood is maintained by who can, and not used
+    return tuple(keys), tuple(predicate)
+
+
+def _expression_binder(table: Table, catalog: Catalog) -> Callable[[str, Any], logical.Expression]:
+    def bind(text: str, kind: Any) -> logical.Expression:
+        from frontend.sql.binder.stored_expressions import bind_expression, parse_stored
+
+        bound = bind_expression(
+            parse_stored(text),
+            catalog,
+            ("pg_catalog",),
+            plain_context(catalog),
+            kind,
+            table=table,
+        )
+        return walk.rewrite(bound.expression, inward)  # as `rewrite` leaves the conditions of statements
+
+    return bind
+
+
+# ── matching ────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+@dataclass(frozen=True, slots=True)
+class _Match:
+    """What one condition says about one key column."""
+
+    kind: str  # = < <= > >= in any null notnull like pattern
+    value: logical.Expression | None
+    condition: logical.Expression
+    items: tuple[logical.Expression, ...] = ()
+    prefix: str = ""
+    exact: bool = True
+    convert: Conversion | None = None
+    following: tuple[tuple[logical.Expression, logical.Expression], ...] = ()  # (column, value) of a row comparison
+
+
+def _typed(match: _Match, key: logical.Expression, value_type: int) -> _Match | None:
+    """Return the match of a comparison with values of a type, with the conversion that it needs; None without one."""
+    if is_alike(key.type, value_type):
+        return match
+    convert = BETWEEN_TYPES.get((key.type, value_type))
+    if convert is None or not ENABLED.converted_keys:
+        return None
+    if match.kind == "=" and match.value is not None:
+        match = _Match("in", None, match.condition, items=(match.value,))
+    return replace(match, kind={"<": "<=", ">": ">="}.get(match.kind, match.kind), exact=False, convert=convert)
+
+
+def _independent(expression: object, own: frozenset[int]) -> bool:
+    """Whether a value can be computed before the scan: no columns of the scan, nothing volatile, no subquery of its own rows."""
+    for item in walk.walk(expression):
+        if isinstance(item, logical.ColumnRef) and item.id in own:
+            return False
+        if isinstance(item, logical.Call) and item.volatile == "v":
+            return False
+        if isinstance(item, logical.CaseValue):
+            return False
+    return True
+
+
+def _match(condition: logical.Expression, key: logical.Expression, own: frozenset[int]) -> _Match | None:
+    """How a condition restricts the key expression."""
+    if isinstance(condition, logical.Call):
+        return _match_call(condition, key, own)
+    if isinstance(condition, logical.InList) and not condition.negated:
+        if stripped(condition.operand) != key or not _plain_comparison(condition.comparison):
+            return None
+        kind = condition.items[0].type
+        if not all(_independent(item, own) and is_alike(kind, item.type) for item in condition.items):
+            return None
+        return _typed(_Match("in", None, condition, items=condition.items), key, kind)
+    if isinstance(condition, logical.Quantified) and not condition.all:
+        if stripped(condition.operand) != key or not _plain_comparison(condition.comparison):
+            return None
+        assert isinstance(condition.comparison, logical.Call)
+        if not _independent(condition.array, own):
+            return None
+        return _typed(_Match("any", condition.array, condition), key, condition.comparison.arguments[1].type)
+    if isinstance(condition, logical.RowComparison):
+        return _match_row(condition, key, own)
+    if isinstance(condition, logical.NullTest) and not condition.row and stripped(condition.operand) == key:
+        return _Match("notnull" if condition.negated else "null", None, condition)
+    if condition == key and key.type == oids.BOOL:
+        return _Match("=", logical.Constant(type=oids.BOOL, value=True), condition)
+    if isinstance(condition, logical.BooleanTest) and condition.operand == key and not condition.negated:
+        if condition.test == "unknown":
+            return _Match("null", None, condition)
+        return _Match("=", logical.Constant(type=oids.BOOL, value=condition.test == "true"), condition)
+    if isinstance(condition, logical.Not) and condition.operand == key:
+        return _Match("=", logical.Constant(type=oids.BOOL, value=False), condition)
+    return None
+
+
+def _match_row(condition: logical.RowComparison, key: logical.Expression, own: frozenset[int]) -> _Match | None:
+    """(a, b) > (x, y), as keyset pages ask it, begins at a = x, or at (x, y) where b is the next key column."""
+    operator, columns, values = condition.operator[0] + "=", condition.left, condition.right
+    if stripped(values[0]) == key:
+        operator, columns, values = _FLIPPED[operator], values, columns
+    if stripped(columns[0]) != key or not _independent(values[0], own) or not hashable(key.type):
+        return None
+    following: tuple[tuple[logical.Expression, logical.Expression], ...] = ()
+    if ENABLED.compound_bounds and is_alike(key.type, values[0].type) and _independent(values, own):
+        following = tuple(zip(columns[1:], values[1:], strict=True))
+    return _typed(_Match(operator, values[0], condition, exact=False, following=following), key, values[0].type)
+
+
+def _plain_comparison(comparison: logical.Expression) -> bool:
+    return (
+        isinstance(comparison, logical.Call)
+        and comparison.operator == "="
+        and all(isinstance(stripped(argument), logical.CaseValue) for argument in comparison.arguments)
+    )
+
+
+def _match_call(condition: logical.Call, key: logical.Expression, own: frozenset[int]) -> _Match | None:
+    if len(condition.arguments) != 2:
+        return None
+    left, right = condition.arguments
+    operator = condition.operator
+    if condition.signature.startswith("starts_with("):
+        operator = "^@"
+    if operator in OF_PATTERNS and stripped(left) == key:
+        if operator == "~~" and isinstance(right, logical.Constant) and right.value and "\\" not in right.value:
+            return _match_like(condition, key, right.value)
+        if key.type in _STRINGS and right.type == oids.TEXT and _independent(right, own) and ENABLED.converted_keys:
+            return _Match("pattern", right, condition, exact=False, convert=OF_PATTERNS[operator])
+    if operator == "<>" and key.type == oids.BOOL and left == key and _independent(right, own):
+        return _Match("=", logical.Not(type=oids.BOOL, operand=right), condition)
+    if operator not in _FLIPPED:
+        return None
+    if stripped(left) == key and _independent(right, own):
+        value = right
+    elif stripped(right) == key and _independent(left, own):
+        value, operator = left, _FLIPPED[operator]
+    else:
+        return None
+    return _typed(_Match(operator, value, condition), key, value.type) if hashable(key.type) else None
+
+
+def _match_like(condition: logical.Call, key: logical.Expression, pattern: str) -> _Match | None:
+    if key.type not in _STRINGS:
+        return None
+    place = next((at for at, character in enumerate(pattern) if character in "%_\\"), len(pattern))
+    if place == len(pattern):
+        return _Match("=", logical.Constant(type=oids.TEXT, value=pattern), condition)
+    if place == 0:
+        return None
+    return _Match("like", None, condition, prefix=pattern[:place], exact=pattern[place:] == "%")
+
+
+# ── lining up ───────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def candidates(
+    scan: logical.Scan,
+    conditions: Sequence[logical.Expression],
+    table_rows: float,
+    shares: Shares,
+) -> list[Candidate]:
+    """All useful paths under these conditions, full scan not included."""
+    own = walk.produced_columns(scan)
+    found = []
+    for shape in shares.shapes(scan):
+        if not has_all_rows(shape, conditions, own, shares):
+            continue
+        candidate = _line_up(shape, conditions, own, table_rows, shares)
+        if candidate is not None and (ENABLED.primary_key_scans if shape.index is None else ENABLED.index_scans):
+            found.append(candidate)
+    for shape in shares.shapes(scan, inverted=True):
+        if has_all_rows(shape, conditions, own, shares) and ENABLED.inverted_index_scans:
+            candidate = _search(shape, conditions, own, table_rows)
+            if candidate is not None:
+                found.append(candidate)
+    for condition in conditions:
+        if _is_or(condition) and ENABLED.or_scans:
+            candidate = _either(scan, condition, conditions, table_rows, shares)
+            if candidate is not None:
+                found.append(candidate)
+    return found
+
+
+def has_all_rows(
+    shape: KeyShape, conditions: Sequence[logical.Expression], own: frozenset[int], shares: Shares
+) -> bool:
+    """Check whether the conditions imply the predicate of a partial index."""
+    return all(_is_implied(part, conditions, own, shares.probes) for part in shape.predicate)
+
+
+def _is_implied(
+    part: logical.Expression, conditions: Sequence[logical.Expression], own: frozenset[int], probes: Probes
+) -> bool:
+    if part in conditions:
+        return True
+    if not ENABLED.implied_predicates:
+        return False
+    if isinstance(part, logical.BooleanOperation):
+        implied = [_is_implied(item, conditions, own, probes) for item in part.arguments]
+        return any(implied) if part.operator == "or" else all(implied)
+    if isinstance(part, logical.NullTest) and part.negated and not part.row:
+        matches = [_match(condition, stripped(part.operand), own) for condition in conditions]
+        return any(match is not None and match.kind != "null" for match in matches)
+    if isinstance(part, logical.InList | logical.Quantified):
+        if getattr(part.comparison, "operator", "") not in ("=", "<>"):
+            return False  # other operators may tell equal values apart
+        operand, direction = part.operand, "="
+    elif isinstance(part, logical.Call) and part.operator in (*_FLIPPED, "<>") and len(part.arguments) == 2:
+        operand, direction = part.arguments[0], "=" if part.operator == "<>" else part.operator[0]
+    else:
+        return False
+    # `x = v` implies `x op c` if `v op c`, and `x >= v` implies `x > c` if `v > c`.
+    key = stripped(operand)
+    for condition in conditions:
+        match = _match(condition, key, own)
+        if match is None or not match.exact or not (match.kind in ("=", "in") or match.kind[0] == direction):
+            continue
+        values = match.items if match.value is None else (match.value,)
+        if len(values) <= ARMS_MAX and all(is_alike(operand.type, value.type) for value in values):
+            tests = [
+                replace(part, operand=value)
+                if isinstance(part, logical.InList | logical.Quantified)
+                else replace(part, arguments=(value, part.arguments[1]))
+                for value in values
+            ]
+            if probes.is_true(conjunction(tests) or part):
+                return True
+    return False
+
+
+def _is_or(condition: logical.Expression) -> bool:
+    return isinstance(condition, logical.BooleanOperation) and condition.operator == "or"
+
+
+def _arms(condition: logical.Expression) -> list[logical.Expression]:
+    if isinstance(condition, logical.BooleanOperation) and condition.operator == "or":
+        return [arm for argument in condition.arguments for arm in _arms(argument)]
+    return [condition]
+
+
+def _either(
+    scan: logical.Scan,
+    condition: logical.Expression,
+    conditions: Sequence[logical.Expression],
+    table_rows: float,
+    shares: Shares,
+) -> Candidate | None:
+    """A path for each arm of an OR, if all have one."""
+    arms = _arms(condition)
+    if len(arms) > min(ARMS_MAX + table_rows / ROWS_PER_ARM, LARGE_ARMS_MAX):
+        return None
+    others = [other for other in conditions if not _is_or(other)]
+    paths = []
+    cost = 0.0
+    for arm in arms:
+        best = min(
+            candidates(scan, [*conjuncts(arm), *others], table_rows, shares), key=lambda item: item.cost, default=None
+        )
+        if best is None:
+            return None
+        paths.append(best.path)
+        cost += best.cost
+    rows = sum([path.rows for path in paths])
+    path = AccessPath(index=None, key=(), conditions=(condition,), rows=rows, lookups=len(paths), arms=tuple(paths))
+    return Candidate(path, cost + rows * ROW_COST, ())
+
+
+_COMMUTED = {"@>": "<@", "<@": "@>", "&&": "&&", "=": "=", "%": "%"}
+
+
+def _search(
+    shape: KeyShape, conditions: Sequence[logical.Expression], own: frozenset[int], table_rows: float
+) -> Candidate | None:
+    """The path through an inverted index, by all conditions that it knows; they are tested again."""
+    index = shape.index
+    assert index is not None
+    found: list[InvertedCondition] = []
+    used: list[logical.Expression] = []
+    for part, (key, expression) in enumerate(zip(index.key, shape.expressions, strict=True)):
+        if expression is None:
+            continue
+        known = operator_class(key.operator_class, key.type).wants
+        for condition in conditions:
+            if not isinstance(condition, logical.Call) or len(condition.arguments) != 2:
+                continue
+            left, right = condition.arguments
+            operator = condition.operator
+            if stripped(left) != expression:
+                left, right, operator = right, left, _COMMUTED.get(operator, "")
+            if operator == "=" and not is_alike(expression.type, right.type):
+                continue
+            if operator in known and stripped(left) == expression and _independent(right, own):
+                found.append(InvertedCondition(part=part, operator=operator, operand=right))
+                used.append(condition)
+    if not found:
+        return None
+    rows = table_rows * SEARCH_SHARE ** len(found)
+    path = AccessPath(index=index, key=(), conditions=tuple(used), rows=rows, search=tuple(found))
+    return Candidate(path, SEEK_COST * len(found) * 2 + rows * ENTRY_COST, shape.predicate)
+
+
+def _line_up(
+    shape: KeyShape,
+    conditions: Sequence[logical.Expression],
+    own: frozenset[int],
+    table_rows: float,
+    shares: Shares,
+) -> Candidate | None:
+    equals: list[logical.Expression | None] = []
+    answered = [condition for condition in conditions if condition in shape.predicate]
+    used: list[logical.Expression] = []
+    share = 1.0
+    path = AccessPath(index=shape.index, key=shape.columns)
+    listed = 1.0
+    only_values = True
+    for position, key in enumerate(shape.expressions):
+        if key is None:
+            break
+        matches = [match for condition in conditions if (match := _match(condition, key, own)) is not None]
+        equal = next((match for match in matches if match.kind == "="), None)
+        if equal is not None:
+            equals.append(equal.value)
+            answered.append(equal.condition)
+            used.append(equal.condition)
+            share *= shares.equal(key, equal.value)
+            continue
+        null = next((match for match in matches if match.kind == "null"), None)
+        if null is not None and shape.columns[position].nullable:
+            equals.append(None)
+            answered.append(null.condition)
+            used.append(null.condition)
+            share *= shares.equal(key, None)
+            only_values = False
+            continue
+        many = next((match for match in matches if match.kind in ("in", "any")), None)
+        if many is not None and ENABLED.list_scans:
+            answered += [many.condition] * many.exact
+            used.append(many.condition)
+            path = replace(path, many=many.items or None, many_array=many.value, convert=many.convert)
+            listed = float(len(many.items)) or LIST_LENGTH
+            share *= shares.among(key, many.items) if many.value is None else shares.in_array(key, many.value)
+            position += 1
+            key = shape.expressions[position] if position < len(shape.expressions) else None
+            if key is None or not ENABLED.compound_bounds:
+                break
+            matches = [match for condition in conditions if (match := _match(condition, key, own)) is not None]
+        path, end = _end(path, shape, position, matches, answered, used, shares)
+        share *= end
+        break
+    path = replace(path, equals=tuple(equals), conditions=tuple(used))
+    if path.full and not shape.predicate:
+        return None
+    if shape.predicate:
+        share *= shares.share(conjunction([part for part in shape.predicate if part not in used]))
+    count = len(equals) + (path.many is not None or path.many_array is not None)
+    complete = shape.unique and count == len(shape.columns) and path.low is None and path.high is None
+    complete = complete and (only_values or not shape.nulls_distinct) and path.prefix is None
+    rows = listed if complete else table_rows * share
+    path = replace(path, unique=complete, rows=rows, lookups=listed)
+    per_row = ROW_COST if shape.index is None else ENTRY_COST
+    return Candidate(path, SEEK_COST * listed + rows * per_row, tuple(answered))
+
+
+def _end(
+    path: AccessPath,
+    shape: KeyShape,
+    position: int,
+    matches: list[_Match],
+    answered: list[logical.Expression],
+    used: list[logical.Expression],
+    shares: Shares,
+) -> tuple[AccessPath, float]:
+    """Add what comes after the equalities and the list: a prefix or a range. Return the path and its share of the rows."""
+    key = shape.expressions[position]
+    assert key is not None
+
+    def take(match: _Match) -> None:
+        answered.extend([match.condition] * match.exact)
+        used.append(match.condition)
+
+    for match in matches:
+        if match.kind == "=" and match.value is not None:  # after a list
+            take(match)
+            both = Bound(value=match.value, inclusive=True)
+            return replace(path, low=both, high=both), shares.equal(key, match.value)
+        if match.kind == "like" and ENABLED.prefix_scans:
+            take(match)
+            prefix = logical.Constant(type=oids.TEXT, value=match.prefix)
+            return replace(path, prefix=match.prefix), shares.with_prefix(key, prefix, OF_PATTERNS["^@"], PREFIX_SHARE)
+    ends: list[Bound | None] = []
+    for kinds in ((">", ">="), ("<", "<=")):
+        found = [(match.value, match) for match in matches if match.kind in kinds and match.value is not None]
+        if not found:
+            ends.append(None)
+            continue
+        value = shares.tightest(key, [value for value, _ in found], is_upper=bool(ends))
+        match = next(match for _, match in found if match.value is value)
+        take(match)
+        following = _following(match, shape, position)
+        ends.append(Bound(value=value, inclusive=match.kind == kinds[1], convert=match.convert, following=following))
+    low, high = ends
+    if low is not None or high is not None:
+        values = [None if end is None else end.value for end in ends]
+        share = shares.between(key, *values, is_indexed=True)
+        seconds = [end.following[0] if end is not None and end.following else None for end in ends]
+        if any(seconds) and share <= 2 * shares.equal(
+            key, values[0] or values[1]
+        ):  # within one value of the first column
+            second = shape.expressions[position + 1]
+            assert second is not None
+            share *= shares.between(second, *seconds, is_indexed=True)
+        return replace(path, low=low, high=high), share
+    for match in matches:
+        if match.kind == "pattern" and match.value is not None and match.convert is not None:
+            # Without a prefix the range is the whole index.
+            share = shares.with_prefix(key, match.value, match.convert, 1.0)
+            if share < 1.0:
+                take(match)
+                both = Bound(value=match.value, inclusive=True, convert=match.convert)
+                return replace(path, low=both, high=both), share
+    present = next((match for match in matches if match.kind == "notnull"), None)
+    if present is not None and path.key[position].nullable:
+        take(present)
+        return replace(path, not_null=True), 1.0 - shares.equal(key, None)
+    return path, 1.0
+
+
+def _following(match: _Match, shape: KeyShape, position: int) -> tuple[logical.Expression, ...]:
+    """Return the further values of a row comparison, as far as the index has their columns next and in one direction."""
+    values = []
+    rest = zip(match.following, shape.expressions[position + 1 :], shape.columns[position + 1 :], strict=False)
+    for (column, value), key, form in rest:
+        is_next = stripped(column) == key and form.descending == shape.columns[position].descending
+        if not is_next or not is_alike(form.type, value.type) or not hashable(form.type):
+            break
+        values.append(value)
+    return tuple(values)
+
+
+# ── virtual relations ───────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def virtual_key(scan: logical.VirtualScan, conditions: Sequence[logical.Expression]) -> VirtualPath | None:
+    """Return a path that looks rows up by one column, or None. The condition is tested again.
+
+    Columns that name an object come first, because the relation then computes only the rows about that object.
+    """
+    if not scan.relation.is_indexed or not ENABLED.catalog_lookups:
+        return None
+    own, keys = walk.produced_columns(scan), scan.relation.lookup_keys
+    for column, position in sorted(zip(scan.columns, scan.positions, strict=True), key=lambda at: at[1] not in keys):
+        key = logical.ColumnRef(type=column.type, typmod=column.typmod, id=column.id)
+        matches = [match for each in conditions if (match := _match(each, key, own) or _match_name(each, key, own))]
+        for match in matches:
+            if match.kind == "=" and match.value is not None and column.type != oids.BOOL:
+                return VirtualPath(key=(position, match.value))
+        for match in matches if position in keys else ():
+            if match.kind in ("in", "any"):
+                listed = logical.ArrayConstructor(type=type_facts()[column.type].array, elements=tuple(match.items))
+                return VirtualPath(key=(position, match.value or listed), key_is_array=True)
+    return None
+
+
+_NAME_EQUALITIES = ("nameeqtext(name,text)", "texteqname(text,name)", "texteq(text,text)")
+_EXACT_NAME = re.compile(r"\^\((\w+)\)\$")
+"""The regular expression by which psql asks for an object of one name."""
+
+
+def _match_name(condition: logical.Expression, key: logical.Expression, own: frozenset[int]) -> _Match | None:
+    """Match a column of type name that is compared with text, as drivers send it, or with psql's pattern."""
+
+    def is_key(operand: logical.Expression) -> bool:
+        return (operand.operand if isinstance(operand, logical.Cast) and operand.type == oids.TEXT else operand) == key
+
+    if key.type != oids.NAME:
+        return None
+    if isinstance(condition, logical.Quantified) and not condition.all and is_key(condition.operand):
+        if getattr(condition.comparison, "signature", "") in _NAME_EQUALITIES and _independent(condition.array, own):
+            return _Match("any", condition.array, condition)
+    elif isinstance(condition, logical.Call) and condition.signature in _NAME_EQUALITIES:
+        for operand, value in (condition.arguments, condition.arguments[::-1]):
+            if is_key(operand) and _independent(value, own):
+                return _Match("=", value, condition)
+    elif isinstance(condition, logical.Call) and condition.signature == "nameregexeq(name,text)":
+        operand, pattern = condition.arguments
+        exact = isinstance(pattern, logical.Constant) and _EXACT_NAME.fullmatch(pattern.value or "")
+        if exact and is_key(operand):
+            return _Match("=", logical.Constant(type=key.type, value=exact[1]), condition)
+    return None
+
+
+def virtual_path(scan: logical.VirtualScan, conditions: Sequence[logical.Expression]) -> VirtualPath:
+    """What a relation that wants to know conditions is told of these."""
+    own = walk.produced_columns(scan)
+    found = []
+    for column, position in zip(scan.columns, scan.positions, strict=True):
+        if position not in scan.relation.conditioned:
+            continue
+        key = logical.ColumnRef(type=column.type, typmod=column.typmod, id=column.id)
+        for condition in conditions:
+            match = _match(condition, key, own)
+            if match is None or match.convert is not None or match.kind not in (*_FLIPPED, "in", "any"):
+                continue
+            items = match.items if match.value is None else (match.value,)
+            is_array = match.kind == "any"
+            found.append(
+                ColumnCondition(
+                    position=position,
+                    operator="in" if match.kind in ("=", "any") else match.kind,
+                    values=() if is_array else items,
+                    array=match.value if is_array else None,
+                    condition=condition,
+                )
+            )
+    return VirtualPath(conditions=tuple(found))
+
+
+# ── order ───────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def varying_keys(
+    scan: logical.Scan, conditions: Sequence[logical.Expression], keys: Sequence[logical.SortKey]
+) -> Sequence[logical.SortKey]:
+    """Return the sort keys without those that a condition holds to one value; all of them if none would be left."""
+    own = walk.produced_columns(scan)
+
+    def is_fixed(key: logical.SortKey) -> bool:
+        matches = [_match(condition, stripped(key.expression), own) for condition in conditions]
+        return any(match is not None and match.kind == "=" for match in matches)
+
+    return (len(keys) > 1 and [key for key in keys if not is_fixed(key)]) or keys
+
+
+def ordered_path(
+    scan: logical.Scan,
+    shape: KeyShape,
+    keys: Sequence[logical.SortKey],
+    candidate: Candidate | None,
+) -> AccessPath | None:
+    """The path along `shape` that gives rows in the order of `keys`, forward or in reverse; None where it does not.
+
+    Leading key columns that equalities fix to one value need not be among the sort keys.
+    """
+    path = candidate.path if candidate is not None else AccessPath(index=shape.index, key=shape.columns)
+    if path.search or path.arms or not (path.ordered or ENABLED.compound_bounds):
+        return None
+    path = replace(path, sorts_list=not path.ordered)
+    fixed = len(path.equals)
+    for reverse in (False, True):
+        place = 0
+        matched = True
+        for key in keys:
+            while (
+                place < fixed
+                and place < len(shape.expressions)
+                and stripped(key.expression) != shape.expressions[place]
+            ):
+                place += 1
+            if place >= len(shape.expressions) or stripped(key.expression) != shape.expressions[place]:
+                # Behind a complete primary key nothing is left to order.
+                matched = place == len(shape.expressions) and (shape.index is None or shape.index.primary)
+                break
+            column = shape.columns[place]
+            descending = column.descending != reverse
+            nulls_first = column.nulls_first != reverse
+            differs = key.descending != descending or (column.nullable and key.nulls_first != nulls_first)
+            if differs and place >= fixed:
+                matched = False
+                break
+            place += 1
+        if matched:
+            return replace(path, reverse=reverse)
+    return None

@@ -1,0 +1,805 @@
+"""From the bound plan to one that can be compiled: joins ordered, access paths chosen, sorts avoided.
+
+plan(statement, catalog, statistics)
+  rewrite       see rewrite.py; what depends on the values of parameters, see specialization.py
+  joins         see joins.py
+  each scan     the cheapest path that the conditions allow (access_paths.py)
+  order         the order of an index carries through projections, joins, DISTINCT and GROUP BY, so that a LIMIT reads what it shows; or the
+                rows are sorted, of which a LIMIT keeps the first: whichever costs less (cost.py)
+  LIMIT         is planned into what it reads, and repeated below unions and windows (limits.py)
+  min, max      of indexed columns read one row each
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from typing import Any
+
+from frontend.sql.compiler.expressions import is_plain_equality
+from frontend.sql.compiler.pipeline import produced, references
+from frontend.sql.executor.numeric_cache import VALUES_MAX
+from frontend.sql.plan import logical, walk
+from frontend.sql.plan.physical import (
+    AccessPath,
+    HashLookup,
+    NestedLoop,
+    OneTimeFilter,
+    OrderedAggregate,
+    PresortedSort,
+    PresortedWindow,
+)
+from frontend.sql.plan.walk import conjuncts
+from frontend.sql.planner import invariants
+from frontend.sql.planner.access_paths import (
+    ENTRY_COST,
+    ROW_COST,
+    Candidate,
+    candidates,
+    conjunction,
+    filtered,
+    has_all_rows,
+    ordered_path,
+    varying_keys,
+    virtual_key,
+    virtual_path,
+)
+from frontend.sql.planner.cost import RECURSION, SMALL_ROWS, reference_to
+from frontend.sql.planner.ctes import streamed
+from frontend.sql.planner.joins import JoinPlanner, Wish, equalities, is_single, taken_apart, usable
+from frontend.sql.planner.leakproof import is_leakproof, may_leak
+from frontend.sql.planner.limits import first_rows, row_count, up_to_rank
+from frontend.sql.planner.one_time_filters import with_one_time_filters
+from frontend.sql.planner.probes import Probes, is_known_at_start
+from frontend.sql.planner.rewrite import push, rewrite
+from frontend.sql.planner.specialization import fold_optional_filters, match_index_expressions
+from frontend.sql.planner.statistics import NoStatistics, TableStatistics
+from frontend.types import oids
+from storage import optimizations
+from storage.catalog.objects import Catalog
+from storage.optimizations import ENABLED
+
+GROUP_KEYS_TRIED = 2
+FILTERED_ORDER_RISK = 2.0
+"""How many times further than estimated an ordered scan is assumed to read until enough rows have passed its filter."""
+EXTREMES_MAX = 8
+REPLANNED_MAX = 16  # subplans of one statement; nested joins would have exponentially many
+
+_EXTREMES = {"min": False, "bool_and": False, "every": False, "max": True, "bool_or": True}
+"""Aggregates that are the first value in an order, and whether that order descends."""
+
+
+def plan(
+    statement: logical.BoundStatement,
+    catalog: Catalog | None,
+    statistics: TableStatistics | None = None,
+    probes: Probes | None = None,
+) -> logical.BoundStatement:
+    """The statement with a physical plan. `catalog` None: only primary keys are known.
+
+    Args:
+        probes: gives what is known about values, and records what else the planner would like to know.
+    """
+    planner = Planner(catalog, statistics or NoStatistics(), probes)
+    rewritten = statement.plan
+    if statement.volatile and walk.changes_settings(rewritten):
+        rewritten = walk.rewrite_plans(rewritten, _fenced, subqueries=True)
+    if probes is not None and statement.parameters:
+        rewritten = fold_optional_filters(rewritten, probes)
+    rewritten = rewrite(rewritten)
+    planner.learn(rewritten)
+    if probes is not None:
+        rewritten = match_index_expressions(rewritten, planner.index_expressions(), probes)
+    physical = planner.physical(rewritten)
+    finished = with_one_time_filters(physical) if planner.has_one_time_filter and ENABLED.one_time_filters else physical
+    if optimizations.check_plans:
+        invariants.check(statement.plan, finished)
+    return replace(statement, plan=finished, cost=planner.cost(physical).total)
+
+
+def _fenced(node: logical.Plan) -> logical.Plan:
+    """Keep conditions out of a barrier view: after set_config(), a stable operand may fail for a hidden row."""
+    if isinstance(node, logical.Filter) and node.security and not isinstance(node.input, logical.Scan):
+        return logical.Limit(columns=node.columns, input=node, count=None, offset=None)
+    return node
+
+
+def _hashed_exists(exists: logical.Exists) -> logical.Expression:
+    """EXISTS (… WHERE inner column = outer value AND …) without an index for it, as membership in a set that is made once.
+
+    Otherwise its tables would be read again for each outer row. NULL equals nothing, and EXISTS is never NULL: hence IS NOT NULL, and IS TRUE.
+    """
+    plan = exists.plan
+    while isinstance(plan, logical.Project):
+        plan = plan.input
+    if not isinstance(plan, logical.Filter) or walk.is_volatile(plan) or not ENABLED.hashed_exists:
+        return exists
+    made = frozenset().union(*[produced(item) for item in walk.walk(plan.input) if isinstance(item, logical.Plan)])
+    if references(plan.input) - made:
+        return exists  # a look-up for each outer row
+    inner = {column.id: column for column in plan.input.columns}
+    equalities: list[logical.Call] = []
+    columns: list[logical.Column] = []
+    operands: list[logical.Expression] = []
+    rest: list[logical.Expression] = []
+    for part in conjuncts(plan.condition):
+        if references(part) <= made:
+            if operands and not is_leakproof(part):
+                return exists  # it could fail for a row that the equalities before it leave out
+            rest.append(part)
+            continue
+        if not isinstance(part, logical.Call) or not is_plain_equality(part):
+            return exists
+        side, other = part.arguments
+        if not references(side) <= made:
+            side, other = other, side
+        if not isinstance(side, logical.ColumnRef) or side.id not in inner or references(other) & made:
+            return exists
+        equalities.append(part)
+        columns.append(inner[side.id])
+        operands.append(other)
+        rest.append(_is_present(side))
+    if not operands:
+        return exists
+    width = len(operands)
+    comparison = conjunction(
+        [
+            replace(
+                equality,
+                arguments=(
+                    logical.CaseValue(type=operand.type, typmod=operand.typmod, slot=place),
+                    logical.CaseValue(type=column.type, typmod=column.typmod, slot=width + place),
+                ),
+            )
+            for place, (equality, operand, column) in enumerate(zip(equalities, operands, columns, strict=True))
+        ]
+    )
+    assert comparison is not None
+    member = logical.QuantifiedSubquery(
+        type=oids.BOOL,
+        operands=tuple(operands),
+        plan=logical.Project(
+            columns=tuple(columns),
+            input=filtered(plan.input, rest),
+            expressions=tuple([reference_to(column) for column in columns]),
+        ),
+        comparison=comparison,
+        all=False,
+    )
+    found = logical.BooleanTest(type=oids.BOOL, operand=member, test="true", negated=False)
+    return conjunction([*[_is_present(operand) for operand in operands], found]) or found
+
+
+def _is_present(expression: logical.Expression) -> logical.NullTest:
+    return logical.NullTest(type=oids.BOOL, operand=expression, negated=True)
+
+
+class Planner(JoinPlanner):
+    """Plans one statement."""
+
+    def __init__(self, catalog: Catalog | None, statistics: TableStatistics, probes: Probes | None = None) -> None:
+        super().__init__(catalog, statistics, probes)
+        self._planned: dict[tuple[int, bool], tuple[logical.Plan, logical.Plan]] = {}
+        self._may_look_up = True
+        self._replanned = 0
+
+    # ── the walk ───────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def physical(self, node: logical.Plan) -> logical.Plan:
+        """The node and everything below it, subqueries of its expressions included."""
+        key = id(node), self._may_look_up
+        known = self._planned.get(key)
+        if known is None:
+            known = self._planned[key] = self._plan(node), node
+        return known[0]
+
+    def index_expressions(self) -> Iterator[logical.Expression]:
+        """Yield the key expressions and predicates of the indexes of all scanned tables."""
+        for scan in self.scans:
+            for shape in (*self.shapes(scan), *self.shapes(scan, inverted=True)) if scan.table.indexes else ():
+                yield from filter(None, shape.expressions)
+                yield from shape.predicate
+
+    def for_each_row(self, node: logical.Plan, conditions: list[logical.Expression]) -> logical.Plan | None:
+        """Plan a node under conditions with outer columns, by indexes only; None if unsafe or tried too often."""
+        self._replanned += 1
+        if self._replanned > REPLANNED_MAX:
+            return None
+        pushed = push(node, conditions)
+        if _may_fail_early(pushed, walk.free_columns(tuple(conditions)) - produced(node)):
+            return None
+        before, self._may_look_up = self._may_look_up, False
+        planned = self.physical(pushed)
+        self._may_look_up = before
+        return planned
+
+    def _plan(self, node: logical.Plan) -> logical.Plan:
+        if isinstance(node, logical.Scan):
+            return self._scan(node, [])
+        if isinstance(node, logical.VirtualScan):
+            return self._virtual_scan(node, [])
+        if isinstance(node, logical.Filter):
+            return self._filter(node)
+        if isinstance(node, logical.Join):
+            return self.join_tree(node, [])
+        if isinstance(node, logical.Sort):
+            return self._sort(node, None)
+        if isinstance(node, logical.Limit):
+            return self._limit(node)
+        if isinstance(node, logical.Aggregate):
+            return self._aggregate(node)
+        if isinstance(node, logical.With):
+            return self._with(node)
+        return self._others(node)
+
+    def _others(self, node: logical.Plan, source: logical.Plan | None = None) -> logical.Plan:
+        """Plan the inputs and expressions of a node; `source` is its only input where that is planned already."""
+        changes: dict[str, Any] = {}
+        for name in walk.child_fields(type(node)):
+            value = getattr(node, name)
+            if isinstance(value, logical.Plan):
+                changes[name] = source or self.physical(value)
+            else:
+                new = self.expressions(value)
+                if new is not value:
+                    changes[name] = new
+        return replace(node, **changes) if changes else node
+
+    def expressions(self, node: Any) -> Any:
+        """Expressions with the plans of their subqueries made physical."""
+
+        def inner(expression: logical.Expression) -> logical.Expression | None:
+            if not isinstance(expression, walk.SUBQUERIES):
+                return None
+            if isinstance(expression, logical.Exists) and (member := self._as_membership(expression)) is not None:
+                return member
+            changes: dict[str, Any] = {"plan": self._subquery(expression)}
+            if isinstance(expression, logical.QuantifiedSubquery):
+                changes["operands"] = self.expressions(expression.operands)
+            return replace(expression, **changes)
+
+        return walk.rewrite(node, inner)
+
+    def _subquery(self, expression: Any) -> logical.Plan:
+        plan: logical.Plan = expression.plan
+        if not isinstance(expression, logical.Exists) or not ENABLED.early_stop or walk.has_effects(plan):
+            return self.physical(plan)
+        while isinstance(plan, logical.Project | logical.Sort | logical.Distinct):
+            plan = plan.input  # EXISTS needs any one row
+        return self._partly(plan, 1.0)
+
+    def _as_membership(self, exists: logical.Exists) -> logical.Expression | None:
+        before, self._may_look_up = self._may_look_up, False
+        planned = replace(exists, plan=self.physical(exists.plan))
+        self._may_look_up = before
+        member = _hashed_exists(planned)
+        return None if member is planned else member
+
+    def _with(self, node: logical.With) -> logical.Plan:
+        if ENABLED.early_stop and (without := streamed(node)) is not None:
+            return self.physical(without)
+        ctes = []
+        for cte in node.ctes:
+            plan_ = self.physical(cte.plan)
+            self.cte_rows[cte.id] = self.rows(plan_) * (RECURSION if cte.recursive_step is not None else 1.0)
+            step = None if cte.recursive_step is None else self.physical(cte.recursive_step)
+            ctes.append(replace(cte, plan=plan_, recursive_step=step))
+        return replace(node, ctes=tuple(ctes), body=self.physical(node.body))
+
+    def _filter(self, node: logical.Filter) -> logical.Plan:
+        conditions = conjuncts(node.condition)
+        if isinstance(node.input, logical.Scan):
+            return self._scan(node.input, conditions)
+        if isinstance(node.input, logical.VirtualScan):
+            return self._virtual_scan(node.input, conditions)
+        if isinstance(node.input, logical.Join):
+            return self.join_tree(node.input, conditions)
+        source = self.physical(node.input)
+        cut = up_to_rank(node.input, conditions) if ENABLED.repeated_limits else None
+        if cut is not None and not walk.has_effects(node):
+            source = self._cheapest([source, self.physical(cut)], None)
+        return filtered(source, self.expressions(tuple(conditions)))
+
+    def _cheapest(self, plans: Sequence[logical.Plan], wanted: float | None) -> logical.Plan:
+        """Return the plan that costs least up to `wanted` rows (None: all); the first one of equals."""
+        part = 1.0 if wanted is None else min(wanted / max(self.rows(plans[0]), 1.0), 1.0)
+        return min(plans, key=lambda plan: self.cost(plan).partial(part))
+
+    # ── scans ──────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _scan(self, scan: logical.Scan, conditions: Sequence[logical.Expression]) -> logical.Plan:
+        """A scan under conditions, by its cheapest path."""
+        best = self._best(scan, conditions)
+        looked_up = self._looked_up_by_hash(scan, conditions, best) if self._may_look_up else None
+        if looked_up is not None:
+            return looked_up
+        if best is None:
+            return filtered(
+                replace(scan, path=None, repeated=self._repeated(scan)), self.expressions(tuple(conditions))
+            )
+        return self.with_path(scan, conditions, best.path, best.answered)
+
+    def _looked_up_by_hash(
+        self, scan: logical.Scan, conditions: Sequence[logical.Expression], best: Candidate | None
+    ) -> logical.Plan | None:
+        """Where conditions compare columns with values from outside, and no path answers them. What has such conditions runs for each outer row."""
+        own = produced(scan)
+        outer = [part for part in conditions if _from_outside(part, own)]
+        if not outer or (best is not None and any(item is part for item in best.answered for part in outer)):
+            return None
+        outside = frozenset().union(*[_from_outside(part, own) for part in outer])
+        if walk.is_volatile(tuple(conditions)) or not ENABLED.hash_lookups:
+            return None
+        # The hash table is built from rows that no outer row may ask for. So an expression that can fail is evaluated
+        # there only if no condition that was to protect it has to wait for the look-up.
+        inside: list[logical.Expression] = []
+        keyed: list[logical.Expression] = []
+        rest: list[logical.Expression] = []
+        for part in conditions:
+            is_outer = any(part is item for item in outer)
+            key = equalities([part], outside, own)[1] if is_outer else []
+            is_safe = not (keyed or rest) or is_leakproof(key[0] if key else part)
+            (rest if not is_safe or (is_outer and not key) else keyed if key else inside).append(part)
+        if not keyed:
+            return None
+        values, keys, types, _ = equalities(keyed, outside, own)
+        found = HashLookup(
+            columns=scan.columns,
+            input=self._scan(scan, inside),
+            keys=self.expressions(tuple(keys)),
+            values=self.expressions(tuple(values)),
+            key_types=tuple(types),
+        )
+        return self._guarded(found, conditions, keyed, rest)
+
+    def with_path(
+        self,
+        scan: logical.Scan,
+        conditions: Sequence[logical.Expression],
+        path: AccessPath,
+        answered: Sequence[logical.Expression],
+    ) -> logical.Plan:
+        rest = [condition for condition in conditions if not any(condition is item for item in answered)]
+        found = replace(scan, path=self.expressions(path), repeated=self._repeated(scan))
+        return self._guarded(found, conditions, path.conditions, rest)
+
+    def _guarded(
+        self,
+        lookup: logical.Plan,
+        conditions: Sequence[logical.Expression],
+        keyed: Sequence[logical.Expression],
+        rest: Sequence[logical.Expression],
+    ) -> logical.Plan:
+        """Return a look-up by the conditions `keyed`, filtered by `rest`.
+
+        A look-up computes its keys before any filter. In `o.kind = 'n' AND t.id = o.value::int` that can fail, so the
+        earlier conditions on the outer row are tested before the look-up.
+        """
+        fallible = [place for place, part in enumerate(conditions) if part in keyed and not is_leakproof(part)]
+        guards = [
+            part
+            for part in conditions[: max(fallible, default=0)]
+            if (used := walk.free_columns(part)) and not used & produced(lookup) and not walk.is_volatile(part)
+        ]
+        plan = filtered(lookup, self.expressions(tuple([part for part in rest if part not in guards])))
+        guard = conjunction(self.expressions(tuple(guards)))
+        return plan if guard is None else OneTimeFilter(columns=plan.columns, input=plan, condition=guard)
+
+    def _repeated(self, scan: logical.Scan) -> frozenset[int]:
+        """The numeric attributes of a large table whose values it is worth to keep (`executor/numeric_cache.py`)."""
+        if self.statistics.rows(scan.table) < SMALL_ROWS or not ENABLED.numeric_cache:
+            return frozenset()
+        numbers = [
+            attribute
+            for column, attribute in zip(scan.columns, scan.attributes, strict=True)
+            if column.type == oids.NUMERIC and attribute > 0
+        ]
+        known = [(attribute, self.statistics.column(scan.table, attribute)) for attribute in numbers]
+        return frozenset(
+            [attribute for attribute, column in known if column is not None and column.distinct < VALUES_MAX]
+        )
+
+    def _best(self, scan: logical.Scan, conditions: Sequence[logical.Expression]) -> Candidate | None:
+        rows = self.statistics.rows(scan.table)
+        found = candidates(scan, conditions, rows, self)
+        best = min(found, key=lambda item: item.cost, default=None)
+        if best is None or (best.path.index is None and not best.path.arms) or best.path.unique:
+            return best
+        if rows >= SMALL_ROWS:
+            return best if best.cost < rows * ROW_COST else None
+        # A small table may grow, and who reads less of it is in fewer ways: it is read as if it were larger.
+        is_range = any(not path.equals and path.ordered for path in best.path.arms or (best.path,))
+        return None if is_range and best.path.rows / rows * ENTRY_COST > ROW_COST else best
+
+    def _virtual_scan(
+        self, scan: logical.VirtualScan, conditions: Sequence[logical.Expression], *, reverse: bool = False
+    ) -> logical.Plan:
+        if scan.relation.conditioned:
+            path = virtual_path(scan, conditions)
+            told = [
+                replace(item, values=self.expressions(item.values), array=self.expressions(item.array))
+                for item in path.conditions
+            ]
+            scan = replace(scan, path=replace(path, conditions=tuple(told), reverse=reverse))
+        else:
+            scan = self.looked_up(scan, conditions) or scan
+        return filtered(scan, self.expressions(tuple(conditions)))
+
+    def looked_up(
+        self, scan: logical.VirtualScan, conditions: Sequence[logical.Expression]
+    ) -> logical.VirtualScan | None:
+        """The scan with a key to look up; None where the conditions give none."""
+        path = virtual_key(scan, conditions)
+        if path is None or path.key is None:
+            return None
+        return replace(scan, path=replace(path, key=(path.key[0], self.expressions(path.key[1]))))
+
+    # ── order and limit ────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _limit(self, node: logical.Limit) -> logical.Plan:
+        source = node.input
+        # A projection does not change how many rows there are: below the limit's place it is computed for fewer.
+        if isinstance(source, logical.Project) and not walk.is_volatile(source.expressions) and ENABLED.limit_pushdown:
+            inner = replace(node, columns=source.input.columns, input=source.input)
+            return replace(source, input=self._limit(inner), expressions=self.expressions(source.expressions))
+        count, offset = self.expressions(node.count), self.expressions(node.offset)
+        wanted = self.wanted_rows(node)
+        if not isinstance(source, logical.Sort):
+            planned = self._partly(source, wanted)
+        elif not node.with_ties:
+            planned = self._sort(source, wanted)
+        else:
+            planned = self._sort(source, wanted) if ENABLED.early_stop else self._others(source)
+            keys = self.expressions(source.keys)
+            if not isinstance(planned, logical.Sort) or planned.keys != keys:  # the limit finds its ties by these
+                planned = PresortedSort(columns=source.columns, input=planned, keys=keys, presorted=len(keys))
+        plans: list[logical.Plan] = [replace(node, input=planned, count=count, offset=offset)]
+        cut = self._cut(node)
+        if cut is not None:
+            plans.append(replace(node, input=cut, count=count, offset=offset))
+        return self._cheapest(plans, None)
+
+    def _cut(self, node: logical.Limit) -> logical.Plan | None:
+        """Plan the input of a LIMIT with that limit repeated further down (`limits`); None where it cannot be."""
+        if node.count is None or node.with_ties or not ENABLED.repeated_limits:
+            return None
+        source = node.input
+        count = node.count if node.offset is None else row_count([node.count, node.offset])
+        if count is None or not is_known_at_start(count):
+            return None
+        if isinstance(source, logical.Sort):
+            inner = first_rows(source.input, source.keys, count)
+            cut = None if inner is None else replace(source, input=inner)
+            return None if cut is None or walk.has_effects(source) else self._others(cut)
+        inner = first_rows(source, (), count)
+        return None if inner is None or walk.has_effects(source) else self.physical(inner)
+
+    def _rows_for(self, node: logical.Plan, source: logical.Plan, wanted: float | None) -> float | None:
+        """Estimate how many rows of its input a node needs to produce `wanted` rows."""
+        if wanted is None:
+            return None
+        return wanted * self.rows(self.physical(source)) / max(self.rows(self.physical(node)), 1.0)
+
+    def _partly(self, source: logical.Plan, wanted: float | None) -> logical.Plan:
+        """The physical plan of what is read up to so many rows."""
+        conditions: list[logical.Expression] = []
+        joined = source
+        if isinstance(source, logical.Filter) and not source.security:
+            conditions, joined = conjuncts(source.condition), source.input
+        if isinstance(joined, logical.Join):
+            return self.join_tree(joined, conditions, wanted)
+        whole = self.physical(source)
+        if wanted is None:
+            return whole
+        plans = [filtered(each, self.expressions(tuple(conditions))) for each in self._group_by_group(joined, wanted)]
+        if ENABLED.early_stop:
+            plans += self._streamed(source, wanted)
+        return self._cheapest([whole, *plans], wanted)
+
+    def _streamed(self, node: logical.Plan, wanted: float) -> list[logical.Plan]:
+        """Return plans of a node that passes rows on as they come, with its inputs planned for their first rows."""
+        if isinstance(node, logical.Sort):
+            return [self._sort(node, wanted)]
+        if isinstance(node, logical.Limit) and node.count is None and not node.with_ties:
+            return [self._others(node, self._partly(node.input, wanted))]
+        if isinstance(node, logical.SetOperation) and node.operation == "union":
+            return [replace(node, left=self._partly(node.left, wanted), right=self._partly(node.right, wanted))]
+        if not isinstance(
+            node, logical.Project | logical.ProjectSet | logical.Filter | logical.LockRows | logical.Distinct
+        ):
+            return []
+        if isinstance(node.input, logical.Scan | logical.VirtualScan | logical.Join) and isinstance(
+            node, logical.Filter
+        ):
+            return []
+        inner = self._partly(node.input, self._rows_for(node, node.input, wanted))
+        return [] if inner is self.physical(node.input) else [self._others(node, inner)]
+
+    def _group_by_group(self, node: logical.Plan, wanted: float) -> list[logical.Plan]:
+        """Plans of GROUP BY, DISTINCT ON or a window that have their first rows before they have read all, since an index gives the order of a key."""
+        plans: list[logical.Plan | None] = []
+        if isinstance(node, logical.Aggregate):
+            for column in node.columns[: min(len(node.keys), GROUP_KEYS_TRIED)]:
+                key = logical.SortKey(expression=reference_to(column), descending=False, nulls_first=False)
+                plans.append(self._ordered_groups(node, [key], wanted))
+        elif isinstance(node, logical.Distinct) and isinstance(node.input, logical.Sort):
+            rows = wanted * self.rows(self.physical(node.input)) / max(self.rows(node), 1.0)
+            inner = self._sort(node.input, rows)
+            plans.append(replace(node, input=inner, on=self.expressions(node.on)))
+        elif isinstance(node, logical.Window) and ENABLED.early_stop:
+            for item in node.partition_by[:GROUP_KEYS_TRIED]:
+                plans.append(self._ordered_window(node, [logical.SortKey(expression=item)], wanted))
+        return [plan for plan in plans if plan is not None]
+
+    def _sort(self, node: logical.Sort, wanted: float | None) -> logical.Plan:
+        """A sort, or nothing where rows in order cost less. `wanted`: how many of them are asked for; None: all."""
+        keys = self.expressions(node.keys)
+        best: logical.Plan = replace(node, input=self.physical(node.input), keys=keys)
+        if all(_is_constant(key.expression) for key in node.keys):
+            return best
+        part = 1.0 if wanted is None else min(wanted / max(self.rows(best), 1.0), 1.0)
+        for count in range(len(keys), 0, -1):
+            ordered = self._ordered(node.input, node.keys[:count], wanted)
+            if ordered is None:
+                continue
+            if count < len(keys):
+                if wanted is None or not ENABLED.incremental_sort:
+                    break
+                ordered = PresortedSort(columns=node.columns, input=ordered, keys=keys, presorted=count)
+            elif wanted is not None and walk.is_volatile(node.input):
+                return ordered  # a queue's pg_try_advisory_lock(id) would take all rows before they are sorted
+            needed = min(part * FILTERED_ORDER_RISK, 1.0) if _is_gamble(ordered, best) else part
+            if self.cost(ordered).partial(needed) <= self.cost(best).partial(part):
+                return ordered
+            break
+        return best
+
+    def _ordered(
+        self, source: logical.Plan, keys: Sequence[logical.SortKey], wanted: float | None
+    ) -> logical.Plan | None:
+        """`source` such that its rows come in the order of `keys` by themselves; None where that is not possible."""
+        if walk.is_volatile(tuple(keys)):
+            return None
+        if isinstance(source, logical.Project):
+            replacements = {
+                column.id: expression for column, expression in zip(source.columns, source.expressions, strict=True)
+            }
+            inner = self._ordered(source.input, _with_replaced(keys, replacements), wanted)
+            if inner is None:
+                return None
+            return replace(source, input=inner, expressions=self.expressions(source.expressions))
+        if isinstance(source, logical.Distinct) and source.on is None:
+            inner = self._ordered(source.input, keys, wanted)
+            return None if inner is None else replace(source, input=inner)
+        if isinstance(source, logical.Aggregate):
+            return self._ordered_groups(source, keys, wanted)
+        if wanted is not None and ENABLED.early_stop:
+            if isinstance(source, logical.Window):
+                return self._ordered_window(source, keys, wanted)
+            if isinstance(source, logical.ProjectSet) and not walk.is_volatile(source.expressions):
+                computed = dict(zip([column.id for column in source.columns], source.expressions, strict=True))
+                below = _with_replaced(keys, computed)
+                if not any(isinstance(item, logical.SetReturningCall) for item in walk.walk(tuple(below))):
+                    inner = self._ordered(source.input, below, wanted)
+                    return None if inner is None else self._others(source, inner)
+            sort = source.input if isinstance(source, logical.Distinct) else source
+            if isinstance(sort, logical.Sort) and sort.keys[: len(keys)] == tuple(keys):
+                return self._partly(source, wanted)
+        conditions: list[logical.Expression] = []
+        scan = source
+        if isinstance(source, logical.Filter):
+            conditions, scan = conjuncts(source.condition), source.input
+        if isinstance(scan, logical.Join):
+            return self._ordered_join(scan, conditions, keys, wanted)
+        if isinstance(scan, logical.VirtualScan):
+            return self._ordered_virtual(scan, conditions, keys)
+        if isinstance(scan, logical.Scan) and ENABLED.ordered_scans:
+            return self._ordered_scan(scan, conditions, keys, wanted)
+        if conditions:
+            inner = self._ordered(scan, keys, self._rows_for(source, scan, wanted))
+            return None if inner is None else filtered(inner, self.expressions(tuple(conditions)))
+        return None
+
+    def _ordered_window(
+        self, node: logical.Window, keys: Sequence[logical.SortKey], wanted: float
+    ) -> logical.Plan | None:
+        """Compute a window one partition after the other, in the order of keys that it is partitioned by."""
+        if not all(key.expression in node.partition_by for key in keys) or walk.has_effects(node):
+            return None
+        inner = self._ordered(node.input, keys, wanted)
+        if inner is None:
+            return None
+        return PresortedWindow(
+            columns=node.columns,
+            input=inner,
+            partition_by=self.expressions(node.partition_by),
+            order_by=self.expressions(node.order_by),
+            frame=self.expressions(node.frame),
+            calls=self.expressions(node.calls),
+            presorted=tuple([node.partition_by.index(key.expression) for key in keys]),
+        )
+
+    def _ordered_virtual(
+        self, scan: logical.VirtualScan, conditions: list[logical.Expression], keys: Sequence[logical.SortKey]
+    ) -> logical.Plan | None:
+        if len(keys) != 1 or not isinstance(keys[0].expression, logical.ColumnRef):
+            return None
+        places = {column.id: position for column, position in zip(scan.columns, scan.positions, strict=True)}
+        if places.get(keys[0].expression.id) != scan.relation.order:
+            return None
+        return self._virtual_scan(scan, conditions, reverse=keys[0].descending)
+
+    def _ordered_scan(
+        self,
+        scan: logical.Scan,
+        conditions: list[logical.Expression],
+        keys: Sequence[logical.SortKey],
+        wanted: float | None,
+    ) -> logical.Plan | None:
+        rows = self.statistics.rows(scan.table)
+        found = {id(item.path.index): item for item in candidates(scan, conditions, rows, self) if not item.path.arms}
+        keys = varying_keys(scan, conditions, keys)
+        plans = []
+        for shape in self.shapes(scan):
+            if not has_all_rows(shape, conditions, produced(scan), self):
+                continue
+            candidate = found.get(id(shape.index))
+            path = ordered_path(scan, shape, keys, candidate)
+            if path is None:
+                continue
+            if candidate is None:
+                path = replace(path, rows=rows)
+            answered = candidate.answered if candidate is not None else shape.predicate
+            plans.append(self.with_path(scan, conditions, path, answered))
+
+        def cost(plan: logical.Plan) -> float:
+            return self.cost(plan).partial(1.0 if wanted is None else min(wanted / max(self.rows(plan), 1.0), 1.0))
+
+        return min(plans, key=cost, default=None)
+
+    def _ordered_join(
+        self,
+        node: logical.Join,
+        conditions: list[logical.Expression],
+        keys: Sequence[logical.SortKey],
+        wanted: float | None,
+    ) -> logical.Plan | None:
+        """Read the table that has the order along its index, and join the others to its rows as they come."""
+        used = frozenset().union(*[references(key.expression) for key in keys])
+        if node.kind == "right" and not references(node.right) & produced(node.left):
+            node = replace(node, kind="left", left=node.right, right=node.left)
+        if node.kind in ("left", "semi", "anti"):
+            if not used <= produced(node.left):
+                return None
+            left = self._ordered(node.left, keys, wanted)
+            if left is None:
+                return None
+            part = 1.0 if wanted is None else min(wanted / max(self.rows(left), 1.0), 1.0)
+            lateral = bool(references(node.right) & produced(left))
+            wish = Wish(part, ordered=True)
+            joined = self.join(node.kind, left, node.right, conjuncts(node.condition), node.columns, lateral, wish)
+            return filtered(joined, self.expressions(tuple(conditions)))
+        if node.kind != "inner":
+            return None
+        relations, parts, fixed = taken_apart(node, conditions, self.catalog)
+        first = next((relation for relation in relations if used <= produced(relation)), None)
+        if first is None or self.depends(first, relations):
+            return None
+        single = next((item for item in relations if item is not first and is_single(item, self.catalog)), None)
+        if single is not None and not self.depends(single, relations):
+            # A single row beside it does not change the order, and may say where to begin.
+            everything = frozenset().union(*[produced(relation) for relation in relations])
+            now, parts = usable(parts, produced(single) | produced(first), everything)
+            start = self._ordered(push(first, now), keys, wanted)
+            columns = (*single.columns, *first.columns)
+            if start is not None:
+                left = self.physical(single)
+                start = NestedLoop(columns=columns, kind="inner", left=left, right=start, condition=None, lateral=True)
+            relations = [relation for relation in relations if relation is not single]
+        else:
+            start = self._ordered(first, keys, wanted)
+        if start is None:
+            return None
+        joined = self.join_in_order(first, start, relations, parts, wanted)
+        return filtered(joined, self.expressions(tuple(fixed)))
+
+    def _ordered_groups(
+        self, node: logical.Aggregate, keys: Sequence[logical.SortKey], wanted: float | None
+    ) -> logical.Plan | None:
+        """Groups that are complete when the next one begins, since the rows come in the order of their keys."""
+        if node.grouping_sets is not None or not node.keys or not ENABLED.ordered_groups:
+            return None
+        places = {column.id: place for place, column in enumerate(node.columns[: len(node.keys)])}
+        wanted_keys = [key.expression for key in keys]
+        if not all(isinstance(key, logical.ColumnRef) and key.id in places for key in wanted_keys):
+            return None
+        replacements = {column.id: key for column, key in zip(node.columns, node.keys, strict=False)}
+        rows = None
+        if wanted is not None:
+            rows = wanted * self.rows(self.physical(node.input)) / max(self.rows(node), 1.0)
+        inner = self._ordered(node.input, _with_replaced(keys, replacements), rows)
+        if inner is None:
+            return None
+        ordered = tuple([places[key.id] for key in wanted_keys if isinstance(key, logical.ColumnRef)])
+        return OrderedAggregate(
+            columns=node.columns, input=inner, keys=self.expressions(node.keys), aggregates=self.expressions(node.aggregates),
+            groupings=node.groupings, ordered=ordered,
+        )  # fmt: skip
+
+    def _aggregate(self, node: logical.Aggregate) -> logical.Plan:
+        """Only min and max: each is the first row in its argument's order, where an index makes that cheaper."""
+        whole = self._others(node)
+        if node.keys or node.grouping_sets is not None or not 0 < len(node.aggregates) <= EXTREMES_MAX:
+            return whole
+        if not ENABLED.min_max_scans or (len(node.aggregates) > 1 and walk.has_effects(node)):
+            return whole
+        joined: logical.Plan | None = None
+        for column, call in zip(node.columns, node.aggregates, strict=True):
+            first = self._first_value(node.input, call)
+            if first is None:
+                return whole
+            one = replace(node, columns=(column,), input=first, aggregates=self.expressions((call,)))
+            if joined is None:
+                joined = one
+            else:
+                columns = (*joined.columns, column)
+                joined = NestedLoop(columns=columns, kind="inner", left=joined, right=one, condition=None, lateral=True)
+        assert joined is not None
+        return self._cheapest([joined, whole], None)
+
+    def _first_value(self, source: logical.Plan, call: logical.AggregateCall) -> logical.Plan | None:
+        """Plan a few rows of `source` that include the result of min or max; None for other aggregates."""
+        descending = _EXTREMES.get(call.signature.split("(", 1)[0])
+        if descending is None or call.filter is not None or call.order_by or walk.is_volatile(call):
+            return None
+        argument = call.arguments[0]
+        present = logical.NullTest(type=oids.BOOL, operand=argument, negated=True)
+        key = logical.SortKey(expression=argument, descending=descending, nulls_first=descending)
+        one = logical.Constant(type=oids.INT8, value=1)
+        source = push(source, [present])
+        # With NULLs filtered out, an index serves wherever it puts them.
+        for either in (key, replace(key, nulls_first=not descending)):
+            ordered = self._ordered(source, [either], 1.0)
+            if ordered is not None:
+                return logical.Limit(columns=source.columns, input=ordered, count=one, offset=None)
+        cut = first_rows(source, [key], one) if ENABLED.repeated_limits else None
+        return None if cut is None or walk.has_effects(cut) else self.physical(cut)
+
+
+def _may_fail_early(node: logical.Plan, outer: frozenset[int]) -> bool:
+    """Check whether a condition on `outer` columns was pushed to where it can fail for rows that the node drops."""
+    if isinstance(node, logical.Project | logical.Filter):
+        return _may_fail_early(node.input, outer)
+    if isinstance(node, logical.SetOperation) and node.operation == "union":
+        return _may_fail_early(node.left, outer) or _may_fail_early(node.right, outer)
+    return any(
+        may_leak(item) and walk.free_columns(item) - outer
+        for below in walk.walk(node)
+        if isinstance(below, logical.Filter | logical.Join)
+        for part in conjuncts(below.condition)
+        if references(part) & outer
+        for item in walk.walk(part)
+    )
+
+
+def _is_gamble(ordered: logical.Plan, alternative: logical.Plan) -> bool:
+    """Check whether an ordered plan counts on finding matches early, where the alternative reads only the matches."""
+    scans = [item for item in walk.walk(alternative, logical.Expression) if isinstance(item, logical.Scan)]
+    is_filtered = any(isinstance(item, logical.Filter) for item in walk.walk(ordered, logical.Expression))
+    return is_filtered and all(scan.path is not None for scan in scans)
+
+
+def _from_outside(condition: logical.Expression, own: frozenset[int]) -> frozenset[int]:
+    """Columns that neither the relation has nor a subquery in the condition."""
+    inner = [produced(item) for item in walk.walk(condition) if isinstance(item, logical.Plan)]
+    return references(condition) - own.union(*inner)
+
+
+def _with_replaced(
+    keys: Sequence[logical.SortKey], replacements: dict[int, logical.Expression]
+) -> list[logical.SortKey]:
+    return [replace(key, expression=walk.substitute(key.expression, replacements)) for key in keys]
+
+
+def _is_constant(expression: logical.Expression) -> bool:
+    return isinstance(expression, logical.Constant | logical.ParameterRef)

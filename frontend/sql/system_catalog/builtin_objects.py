@@ -1,0 +1,69 @@
+"""Relations whose rows are PostgreSQL's own built-in objects and nothing else: functions, operators, casts, classes …
+
+They never change, so each is prepared once a process and shared by all catalogs. PL/pgSQL and its handlers are left out,
+since Boreal has neither.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from frontend.builtin import catalog_rows
+from frontend.builtin.installed_extensions import installed_functions
+from frontend.builtin.procs import QUALIFIED_PROCS, later_procs
+from frontend.evaluation.context import Context
+from frontend.sql.system_catalog.registry import SYSTEM_SCHEMAS, Row, rows_of
+from frontend.sql.system_catalog.relations import with_changed_acls
+
+PLPGSQL = 12760
+
+_WHOLE = (
+    "pg_aggregate", "pg_am", "pg_amop", "pg_amproc", "pg_cast", "pg_collation", "pg_operator", "pg_tablespace",
+)  # fmt: skip
+
+
+def _builtin(name: str) -> Callable[[Context], Iterable[Row]]:
+    def rows(context: Context) -> Iterable[Row]:
+        return catalog_rows.builtin_rows(name)
+
+    return rows
+
+
+for _name in _WHOLE:
+    rows_of("pg_catalog", _name)(_builtin(_name))
+
+
+@rows_of("pg_catalog", "pg_language")
+def _pg_language(context: Context) -> Iterable[Row]:
+    return [row for row in catalog_rows.builtin_rows("pg_language") if row[0] != PLPGSQL]
+
+
+@rows_of("pg_catalog", "pg_proc")
+def _pg_proc(context: Context) -> Iterable[Row]:
+    rows = [row for row in catalog_rows.builtin_rows("pg_proc") if not row[1].startswith("plpgsql_")]
+    columns = [column.name for column in catalog_rows.catalog_relations()["pg_proc"].columns]
+    pattern = dict(zip(columns, next(row for row in rows if row[1] == "txid_status"), strict=True))
+    own_procs = [
+        (proc, SYSTEM_SCHEMAS[proc.name.rpartition(".")[0] or "pg_catalog"])
+        for proc in (*later_procs(), *QUALIFIED_PROCS)
+    ]
+    own_procs += [(proc, extension.schema) for extension, proc in installed_functions(context.catalog)]
+    for proc, schema in own_procs:
+        name = proc.name.rpartition(".")[2]
+        own = {
+            "oid": proc.oid,
+            "proname": name,
+            "pronamespace": schema,
+            "pronargs": proc.argument_count,
+            "proretset": proc.returns_set,
+            "proisstrict": proc.is_strict,
+            "provolatile": proc.volatility,
+            "prorettype": proc.result_type,
+            "proargtypes": list(proc.argument_types),
+            "proallargtypes": list(proc.all_argument_types) if proc.all_argument_types else None,
+            "proargmodes": list(proc.argument_modes) if proc.argument_modes else None,
+            "proargnames": list(proc.argument_names) if proc.argument_names else None,
+            "prosrc": name,
+        }
+        rows.append(tuple((pattern | own).values()))
+    return with_changed_acls(context.catalog, "function", rows, columns.index("proacl"))

@@ -1,0 +1,169 @@
+"""pg_depend and pg_shdepend, derived from the catalog's records: what pg_dump, \\d and ORMs follow from object to object."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+from frontend.builtin.keywords import quote_identifier
+from frontend.evaluation.context import Context
+from frontend.sql.system_catalog.initial_objects import extension_members
+from frontend.sql.system_catalog.publications import needed_columns
+from frontend.sql.system_catalog.registry import Row, rows_of
+from frontend.sql.system_catalog.relations import (
+    ATTRDEF_OID,
+    AUTHID_OID,
+    CLASS_OID,
+    CONSTRAINT_OID,
+    NAMESPACE_OID,
+    PUBLICATION_NAMESPACE_OID,
+    PUBLICATION_OID,
+    PUBLICATION_REL_OID,
+    REWRITE_OID,
+    TYPE_OID,
+    class_of,
+    default_oid,
+    rule_oid,
+)
+from storage.catalog.objects import (
+    BOOTSTRAP_ROLE_OID,
+    Catalog,
+    CompositeType,
+    Database,
+    Domain,
+    Index,
+    MaterializedView,
+    Publication,
+    Relation,
+    Role,
+    Sequence,
+    Table,
+    UserMultirange,
+    UserRange,
+    UserType,
+    View,
+)
+from storage.catalog.type_oids import array_of, is_user_type
+
+_REGCLASS = re.compile(r"'((?:[^']|'')*)'::regclass")
+
+
+def _sequences_by_text(catalog: Catalog) -> dict[str, int]:
+    found: dict[str, int] = {}
+    for item in catalog.objects.values():
+        if isinstance(item, Sequence):
+            found[f"{quote_identifier(catalog.objects[item.schema].name)}.{quote_identifier(item.name)}"] = item.oid
+    return found
+
+
+@rows_of("pg_catalog", "pg_depend")
+def _pg_depend(context: Context) -> Iterator[Row]:
+    yield from extension_members(context)
+    catalog = context.catalog
+    sequences = _sequences_by_text(catalog)
+    for item in catalog.objects.values():
+        if isinstance(item, Publication):
+            yield from _publication(catalog, item)
+        if isinstance(item, UserType):
+            yield (TYPE_OID, item.oid, 0, NAMESPACE_OID, item.schema, 0, "n")
+            if array_of(item.oid):
+                yield (TYPE_OID, array_of(item.oid), 0, TYPE_OID, item.oid, 0, "i")
+            if isinstance(item, CompositeType):
+                yield (CLASS_OID, item.relation, 0, TYPE_OID, item.oid, 0, "i")
+                for attribute in item.attributes:
+                    if is_user_type(attribute.type) and not attribute.dropped:
+                        yield (CLASS_OID, item.relation, attribute.number, TYPE_OID, attribute.type, 0, "n")
+            if isinstance(item, UserMultirange):
+                yield (TYPE_OID, item.oid, 0, TYPE_OID, item.range, 0, "i")
+            if isinstance(item, UserRange) and is_user_type(item.subtype):
+                yield (TYPE_OID, item.oid, 0, TYPE_OID, item.subtype, 0, "n")
+            if isinstance(item, Domain):
+                if is_user_type(item.type):
+                    yield (TYPE_OID, item.oid, 0, TYPE_OID, item.type, 0, "n")
+                for check in item.constraints:
+                    yield (CONSTRAINT_OID, check.oid, 0, TYPE_OID, item.oid, 0, "a")
+        if not isinstance(item, Relation):
+            continue
+        if not isinstance(item, Index):
+            yield (CLASS_OID, item.oid, 0, NAMESPACE_OID, item.schema, 0, "n")
+        match item:
+            case View() | MaterializedView():
+                yield (TYPE_OID, item.type, 0, CLASS_OID, item.oid, 0, "i")
+                yield from _types_of_columns(item)
+                rule = rule_oid(item.oid)
+                yield (REWRITE_OID, rule, 0, CLASS_OID, item.oid, 0, "i")
+                for relation, number in item.column_uses:
+                    yield (REWRITE_OID, rule, 0, CLASS_OID, relation, number, "n")
+                used = {relation for relation, _ in item.column_uses}
+                for relation in item.depends_on:
+                    if relation not in used:
+                        yield (REWRITE_OID, rule, 0, CLASS_OID, relation, 0, "n")
+                for constraint in item.grouped_keys:
+                    yield (REWRITE_OID, rule, 0, CONSTRAINT_OID, constraint, 0, "n")
+            case Table():
+                yield (TYPE_OID, item.type, 0, CLASS_OID, item.oid, 0, "i")
+                yield from _table(item, sequences)
+            case Index():
+                if item.constraint:
+                    yield (CLASS_OID, item.oid, 0, CONSTRAINT_OID, item.constraint, 0, "i")
+                else:
+                    for number in [*(part.number for part in item.key), *item.include]:
+                        yield (CLASS_OID, item.oid, 0, CLASS_OID, item.table, number, "a")
+            case Sequence():
+                if item.owned_by_table:
+                    table = catalog.objects.get(item.owned_by_table)
+                    identity = isinstance(table, Table) and table.columns[item.owned_by_column - 1].identity
+                    kind = "i" if identity else "a"
+                    yield (CLASS_OID, item.oid, 0, CLASS_OID, item.owned_by_table, item.owned_by_column, kind)
+
+
+def _types_of_columns(relation: Table | View) -> Iterator[Row]:
+    for column in relation.columns:
+        if is_user_type(column.type) and not column.dropped:
+            yield (CLASS_OID, relation.oid, column.number, TYPE_OID, column.type, 0, "n")
+
+
+def _table(table: Table, sequences: dict[str, int]) -> Iterator[Row]:
+    yield from _types_of_columns(table)
+    for column in table.columns:
+        if column.default is None or column.dropped:
+            continue
+        oid = default_oid(table.oid, column.number)
+        yield (ATTRDEF_OID, oid, 0, CLASS_OID, table.oid, column.number, "a")
+        for match in _REGCLASS.finditer(column.default):
+            sequence = sequences.get(match.group(1).replace("''", "'"))
+            if sequence is not None:
+                yield (ATTRDEF_OID, oid, 0, CLASS_OID, sequence, 0, "n")
+    for constraint in table.constraints:
+        for number in constraint.columns:
+            yield (CONSTRAINT_OID, constraint.oid, 0, CLASS_OID, table.oid, number, "a")
+            if constraint.kind == "c":
+                yield (CONSTRAINT_OID, constraint.oid, 0, CLASS_OID, table.oid, number, "n")
+        if constraint.kind == "f":
+            for number in constraint.foreign_columns:
+                yield (CONSTRAINT_OID, constraint.oid, 0, CLASS_OID, constraint.foreign_table, number, "n")
+            yield (CONSTRAINT_OID, constraint.oid, 0, CLASS_OID, constraint.index, 0, "n")
+
+
+def _publication(catalog: Catalog, item: Publication) -> Iterator[Row]:
+    for table in item.tables:
+        yield (PUBLICATION_REL_OID, table.oid, 0, PUBLICATION_OID, item.oid, 0, "a")
+        yield (PUBLICATION_REL_OID, table.oid, 0, CLASS_OID, table.table, 0, "a")
+        for number in sorted(needed_columns(catalog, table)):
+            yield (PUBLICATION_REL_OID, table.oid, 0, CLASS_OID, table.table, number, "n")
+    for schema in item.schemas:
+        yield (PUBLICATION_NAMESPACE_OID, schema.oid, 0, PUBLICATION_OID, item.oid, 0, "a")
+        yield (PUBLICATION_NAMESPACE_OID, schema.oid, 0, NAMESPACE_OID, schema.schema, 0, "a")
+
+
+@rows_of("pg_catalog", "pg_shdepend")
+def _pg_shdepend(context: Context) -> Iterator[Row]:
+    for item in context.catalog.objects.values():
+        if isinstance(item, Role | Index):
+            continue
+        kind, database = class_of(item), 0 if isinstance(item, Database) else context.catalog.database_oid
+        if item.owner != BOOTSTRAP_ROLE_OID:
+            yield (database, kind, item.oid, 0, AUTHID_OID, item.owner, "o")
+        for grantee, _, _ in item.acl or ():
+            if grantee and grantee != item.owner and grantee != BOOTSTRAP_ROLE_OID:
+                yield (database, kind, item.oid, 0, AUTHID_OID, grantee, "a")

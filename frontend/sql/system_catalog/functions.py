@@ -1,0 +1,796 @@
+"""Functions over the system catalogue: definitions as SQL text, sizes, statistics counters, partitions (of which there are none).
+
+Registered as pg_proc's own entries like every other function; `frontend.sql.functions.load` imports this module.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterator
+from typing import Any, cast
+
+from frontend.access.acl import access_of
+from frontend.access.privileges import denied, object_kind
+from frontend.builtin import catalog_rows
+from frontend.builtin.keywords import BARE_LABELS, KEYWORDS, quote_identifier
+from frontend.builtin.procs import Proc, proc_by_oid, procs_by_name
+from frontend.builtin.registry import scalar, set_returning
+from frontend.errors import SqlError, unsupported
+from frontend.evaluation.context import Context
+from frontend.evaluation.system_information import DatabaseActivity, TableActivity
+from frontend.sql.system_catalog import object_ddl, object_names, registry
+from frontend.sql.system_catalog.information_schema import type_columns
+from frontend.sql.system_catalog.privileges import PRIVILEGES_BY_LETTER
+from frontend.sql.system_catalog.publications import describe_entry
+from frontend.sql.system_catalog.relations import (
+    ATTRDEF_OID,
+    CLASS_OID,
+    CONSTRAINT_OID,
+    POLICY_OID,
+    PUBLICATION_NAMESPACE_OID,
+    PUBLICATION_REL_OID,
+    REWRITE_OID,
+    TYPE_OID,
+    default_oid,
+    rule_oid,
+)
+from frontend.sql.system_catalog.statistics import analyze_count, postgres_time
+from frontend.sql.system_catalog.updatability import writable_columns
+from frontend.types.arrays import flatten
+from frontend.types.registry import format_type, is_known_type
+from storage.catalog.objects import (
+    READ_ALL_STATS_ROLE_OID,
+    AnyView,
+    Database,
+    Domain,
+    Extension,
+    Index,
+    MaterializedView,
+    Publication,
+    Role,
+    Sequence,
+    Table,
+    UserType,
+    View,
+)
+from storage.catalog.type_oids import array_of
+from storage.encoding.records import Record, record_class
+
+# ── definitions ─────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+@scalar("pg_get_constraintdef(oid)", "pg_get_constraintdef(oid,bool)", context=True)
+def pg_get_constraintdef(context: Context, oid: int, pretty: bool = False) -> str | None:
+    for item in context.catalog.objects.values():
+        if isinstance(item, Table | Domain):
+            for constraint in item.constraints:
+                if constraint.oid == oid:
+                    return object_ddl.constraint_definition(context, item, constraint, readable=pretty)
+    return None
+
+
+@scalar("pg_get_indexdef(oid)", context=True)
+def pg_get_indexdef(context: Context, oid: int) -> str | None:
+    item = context.catalog.objects.get(oid)
+    return object_ddl.index_definition(context, item) if isinstance(item, Index) else None
+
+
+@scalar("pg_get_indexdef(oid,int4,bool)", context=True)
+def pg_get_indexdef_column(context: Context, oid: int, column: int, pretty: bool) -> str | None:
+    item = context.catalog.objects.get(oid)
+    if not isinstance(item, Index):
+        return None
+    if column:
+        return object_ddl.index_column_definition(context, item, column, readable=pretty)
+    return object_ddl.index_definition(context, item, qualified=not pretty)
+
+
+def _view(context: Context, oid: int, pretty: object) -> str | None:
+    item = context.catalog.objects.get(oid)
+    return object_ddl.view_definition(context, item, readable=bool(pretty)) if isinstance(item, AnyView) else None
+
+
+@scalar("pg_get_viewdef(oid)", "pg_get_viewdef(oid,bool)", "pg_get_viewdef(oid,int4)", context=True)
+def pg_get_viewdef(context: Context, oid: int, pretty: object = False) -> str | None:
+    return _view(context, oid, pretty)
+
+
+@scalar("pg_get_viewdef(text)", "pg_get_viewdef(text,bool)", context=True)
+def pg_get_viewdef_by_name(context: Context, name: str, pretty: bool = False) -> str | None:
+    return _view(context, object_names.relation_from_text(name, context), pretty)
+
+
+@scalar("pg_get_expr(pg_node_tree,oid)", "pg_get_expr(pg_node_tree,oid,bool)", context=True)
+def pg_get_expr(context: Context, text: str, relation: int, pretty: bool = False) -> str | None:
+    """The catalogue keeps SQL text where PostgreSQL keeps a tree; what remains is to drop schemas that are not needed."""
+    if text == "<>":
+        return None
+    if text.startswith("({QUERY"):
+        raise SqlError("22023", "input is a query, not an expression")
+    shown = object_ddl.expression_text(context, text)
+    return object_ddl.pretty(shown) if pretty else shown
+
+
+@scalar("pg_get_ruledef(oid)", "pg_get_ruledef(oid,bool)", context=True)
+def pg_get_ruledef(context: Context, oid: int, pretty: bool = False) -> str | None:
+    for item in context.catalog.objects.values():
+        if isinstance(item, AnyView) and rule_oid(item.oid) == oid:
+            name = f"{quote_identifier(object_ddl.schema_name(context.catalog, item))}.{quote_identifier(item.name)}"
+            query = object_ddl.view_definition(context, item).strip()
+            return f'CREATE RULE "_RETURN" AS\n    ON SELECT TO {name} DO INSTEAD  {query}'
+    return None
+
+
+@scalar("pg_get_serial_sequence(text,text)", context=True)
+def pg_get_serial_sequence(context: Context, table: str, column: str) -> str | None:
+    catalog = context.catalog
+    oid = object_names.relation_from_text(table, context)
+    item = catalog.objects.get(oid)
+    built_in = registry.find_by_oid(oid)
+    if built_in is not None and any(name == column for name, _, _ in built_in.columns):
+        return None
+    found = None
+    if isinstance(item, Table | View):
+        found = next((each for each in item.columns if each.name == column and not each.dropped), None)
+    if item is None or found is None:
+        name = object_names.split_name(table)[-1]
+        raise SqlError("42703", f'column "{column}" of relation "{name}" does not exist')
+    for sequence in catalog.objects.values():
+        if (
+            isinstance(sequence, Sequence)
+            and sequence.owned_by_table == item.oid
+            and sequence.owned_by_column == found.number
+        ):
+            return f"{quote_identifier(object_ddl.schema_name(catalog, sequence))}.{quote_identifier(sequence.name)}"
+    return None
+
+
+@scalar(
+    "pg_get_triggerdef(oid)",
+    "pg_get_triggerdef(oid,bool)",
+    "pg_get_statisticsobjdef(oid)",
+    "pg_get_statisticsobjdef_columns(oid)",
+    "pg_get_partkeydef(oid)",
+    "pg_get_partition_constraintdef(oid)",
+    "pg_get_function_sqlbody(oid)",
+)
+def no_such_definition(*arguments: object) -> None:
+    """Definitions of objects that do not exist here: triggers, extended statistics, partitions."""
+    return
+
+
+@scalar("gin_clean_pending_list(regclass)", context=True)
+def gin_clean_pending_list(context: Context, oid: int) -> int:
+    """Entries are written with their rows: no page of a list is ever cleaned."""
+    index = context.catalog.objects.get(oid)
+    if not isinstance(index, Index) or index.method != "gin":
+        kind = "a GIN index" if isinstance(index, Index) else "an index"
+        raise SqlError("42809", f'"{object_names.relation_to_text(oid, context) or oid}" is not {kind}')
+    context.principal.require_owner(index)
+    return 0
+
+
+_KEYWORD_CATEGORIES = {
+    "U": "unreserved",
+    "C": "unreserved (cannot be function or type name)",
+    "T": "reserved (can be function or type name)",
+    "R": "reserved",
+}
+
+
+@set_returning("pg_get_keywords()")
+def pg_get_keywords() -> Iterator[tuple[str, str, bool, str, str]]:
+    for word, category in KEYWORDS.items():
+        bare = word in BARE_LABELS
+        described = "can be bare label" if bare else "requires AS"
+        yield (word, category, bare, _KEYWORD_CATEGORIES[category], described)
+
+
+# ── functions' own definitions ──────────────────────────────────────────────────────────────────────────────────────
+
+
+def _proc(oid: int) -> Proc | None:
+    try:
+        return proc_by_oid(oid)
+    except KeyError:
+        return None
+
+
+_MODE_WORDS = {"i": "", "o": "OUT ", "b": "INOUT ", "v": "VARIADIC ", "t": ""}
+
+
+def _arguments(proc: Proc, *, with_defaults: bool) -> str:
+    types = proc.all_argument_types or proc.argument_types
+    modes = proc.argument_modes or (("i",) * len(types))
+    names = proc.argument_names or (("",) * len(types))
+    defaults: list[str] = []
+    if with_defaults and proc.default_count and proc.default_expressions:
+        defaults = proc.default_expressions.split(", ")
+    inputs = sum(1 for mode in modes if mode in "ibv")
+    parts: list[str] = []
+    seen = 0
+    for oid, mode, name in zip(types, modes, names, strict=True):
+        if mode == "t":
+            continue
+        word = (
+            "VARIADIC "
+            if mode == "i" and proc.variadic and oid == proc.argument_types[-1] and seen == inputs - 1
+            else ""
+        )
+        text = (_MODE_WORDS[mode] or word) + (f"{quote_identifier(name)} " if name else "") + format_type(oid)
+        if mode in "ibv":
+            seen += 1
+            place = seen - (inputs - len(defaults))
+            if defaults and place > 0:
+                text += f" DEFAULT {defaults[place - 1]}"
+        parts.append(text)
+    return ", ".join(parts)
+
+
+@scalar("oidvectortypes(oidvector)", context=True)
+def oidvectortypes(context: Context, types: list[int]) -> str:
+    return ", ".join([object_ddl.type_text(context, oid) for oid in types])
+
+
+@scalar("pg_get_function_arguments(oid)")
+def pg_get_function_arguments(oid: int) -> str | None:
+    proc = _proc(oid)
+    return None if proc is None else _arguments(proc, with_defaults=True)
+
+
+@scalar("pg_get_function_identity_arguments(oid)")
+def pg_get_function_identity_arguments(oid: int) -> str | None:
+    proc = _proc(oid)
+    return None if proc is None else _arguments(proc, with_defaults=False)
+
+
+@scalar("pg_get_function_result(oid)")
+def pg_get_function_result(oid: int) -> str | None:
+    proc = _proc(oid)
+    if proc is None or proc.kind == "p":
+        return None
+    if proc.argument_modes is not None and "t" in proc.argument_modes:
+        columns = ", ".join(f"{quote_identifier(name)} {format_type(kind)}" for name, kind in proc.output_columns)
+        return f"TABLE({columns})"
+    return ("SETOF " if proc.returns_set else "") + format_type(proc.result_type)
+
+
+_LANGUAGES = {"i": " IMMUTABLE", "s": " STABLE", "v": ""}
+
+
+@scalar("pg_get_functiondef(oid)")
+def pg_get_functiondef(oid: int) -> str | None:
+    proc = _proc(oid)
+    if proc is None:
+        return None
+    if proc.kind == "a":
+        raise SqlError("42809", f'"{proc.name}" is an aggregate function')
+    strict = " STRICT" if proc.is_strict else ""
+    window = " WINDOW" if proc.kind == "w" else ""
+    return (
+        f"CREATE OR REPLACE FUNCTION pg_catalog.{quote_identifier(proc.name)}"
+        f"({_arguments(proc, with_defaults=True)})\n RETURNS {pg_get_function_result(oid)}\n"
+        f" LANGUAGE internal\n{window}{_LANGUAGES[proc.volatility]}{strict}\nAS $function${proc.source}$function$\n"
+    )
+
+
+# ── sizes ───────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def _table_bytes(context: Context, table: Table) -> int:
+    return context.system.relation_bytes(table.storage, 0)
+
+
+def _index_bytes(context: Context, index: Index) -> int:
+    table = context.catalog.table(index.table)
+    return 0 if index.holds_rows else context.system.relation_bytes(table.storage, index.index_id)
+
+
+@scalar("pg_relation_size(regclass)", "pg_relation_size(regclass,text)", context=True)
+def pg_relation_size(context: Context, oid: int, fork: str = "main") -> int | None:
+    if fork not in ("main", "fsm", "vm", "init"):
+        raise SqlError("22023", "invalid fork name", hint='Valid fork names are "main", "fsm", "vm", and "init".')
+    item = context.catalog.objects.get(oid)
+    if item is None:
+        return 0 if oid < 16384 else None
+    if fork != "main":
+        return 0
+    if isinstance(item, Table):
+        return _table_bytes(context, item)
+    return _index_bytes(context, item) if isinstance(item, Index) else 0
+
+
+@scalar("pg_table_size(regclass)", context=True)
+def pg_table_size(context: Context, oid: int) -> int | None:
+    return pg_relation_size(context, oid)
+
+
+@scalar("pg_indexes_size(regclass)", context=True)
+def pg_indexes_size(context: Context, oid: int) -> int | None:
+    item = context.catalog.objects.get(oid)
+    if isinstance(item, Table):
+        return sum(_index_bytes(context, index) for index in context.catalog.indexes_of(item))
+    return 0 if item is not None or oid < 16384 else None
+
+
+@scalar("pg_total_relation_size(regclass)", context=True)
+def pg_total_relation_size(context: Context, oid: int) -> int | None:
+    item = context.catalog.objects.get(oid)
+    if isinstance(item, Table):
+        return context.system.relation_bytes(item.storage, None)
+    return pg_relation_size(context, oid)
+
+
+@scalar("pg_database_size(name)", "pg_database_size(oid)", context=True)
+def pg_database_size(context: Context, database: str | int) -> int | None:
+    catalog = context.authority
+    found = catalog.database_named(database) if isinstance(database, str) else catalog.objects.get(database)
+    if not isinstance(found, Database):
+        if isinstance(database, str):
+            raise SqlError("3D000", f'database "{database}" does not exist')
+        return None
+    principal = context.principal
+    if "c" not in principal.held(access_of(found)) and not principal.has_rights_of(READ_ALL_STATS_ROLE_OID):
+        raise denied("database", found.name)
+    return context.system.database_bytes(found.oid)
+
+
+@scalar("pg_tablespace_size(oid)", "pg_tablespace_size(name)", context=True)
+def pg_tablespace_size(context: Context, tablespace: object) -> int:
+    return sum([context.system.database_bytes(database.oid) for database in context.catalog.databases])
+
+
+@scalar("pg_relation_filenode(regclass)", context=True)
+def pg_relation_filenode(context: Context, oid: int) -> int | None:
+    item = context.catalog.objects.get(oid)
+    return item.storage if isinstance(item, Table) else None
+
+
+@scalar("pg_relation_filepath(regclass)", "pg_tablespace_location(oid)")
+def no_path(oid: int) -> str | None:
+    """Rows lie in the view's database, not in files of their own."""
+    return ""
+
+
+# ── what relations are ──────────────────────────────────────────────────────────────────────────────────────────────
+
+
+_ALL_EVENTS = 4 | 8 | 16
+
+
+@scalar("pg_relation_is_updatable(regclass,bool)", context=True)
+def pg_relation_is_updatable(context: Context, oid: int, triggers: bool) -> int:
+    item = context.catalog.objects.get(oid)
+    if isinstance(item, View):
+        return _ALL_EVENTS if writable_columns(context, item) else 0
+    return _ALL_EVENTS if isinstance(item, Table) and not isinstance(item, MaterializedView) else 0
+
+
+@scalar("pg_column_is_updatable(regclass,int2,bool)", context=True)
+def pg_column_is_updatable(context: Context, oid: int, number: int, triggers: bool) -> bool:
+    item = context.catalog.objects.get(oid)
+    if isinstance(item, View):
+        return 0 < number <= len(item.columns) and item.columns[number - 1].name in writable_columns(context, item)
+    return isinstance(item, Table) and not isinstance(item, MaterializedView) and number > 0
+
+
+@set_returning("pg_partition_ancestors(regclass)")
+def pg_partition_ancestors(oid: int) -> Iterator[int]:
+    """No table is a partition."""
+    return iter(())
+
+
+@set_returning("pg_partition_tree(regclass)")
+def pg_partition_tree(oid: int) -> Iterator[tuple[Any, ...]]:
+    return iter(())
+
+
+@scalar("pg_partition_root(regclass)")
+def pg_partition_root(oid: int) -> int | None:
+    return None
+
+
+@scalar("pg_sequence_last_value(regclass)", context=True)
+def pg_sequence_last_value(context: Context, oid: int) -> int | None:
+    item = context.catalog.objects.get(oid)
+    if not isinstance(item, Sequence):
+        return None
+    if not context.principal.may_use_sequence(oid, "rU"):
+        raise denied("sequence", item.name)
+    return context.system.sequence_last_value(item)
+
+
+@set_returning("pg_sequence_parameters(oid)", context=True)
+def pg_sequence_parameters(context: Context, oid: int) -> Iterator[tuple[Any, ...]]:
+    item = context.catalog.objects.get(oid)
+    if isinstance(item, Sequence):
+        yield (item.start, item.minimum, item.maximum, item.increment, item.cycle, item.cache, item.type)
+
+
+# ── properties of indexes (PostgreSQL's manual, tables 9.75 to 9.77) ────────────────────────────────────────────────
+
+_METHOD_PROPERTIES = {
+    "can_order": {"btree"},
+    "can_unique": {"btree"},
+    "can_multi_col": {"btree", "gist", "gin", "brin"},
+    "can_exclude": {"btree", "hash", "gist", "spgist"},
+    "can_include": {"btree", "gist", "spgist"},
+}
+_INDEX_PROPERTIES = {
+    "clusterable": {"btree", "gist"},
+    "index_scan": {"btree", "hash", "gist"},
+    "bitmap_scan": {"btree", "hash", "gist", "gin"},
+    "backward_scan": {"btree", "hash"},
+}
+"""The access methods that have each property."""
+
+
+@scalar("pg_indexam_has_property(oid,text)")
+def pg_indexam_has_property(oid: int, name: str) -> bool | None:
+    method = next((row[1] for row in catalog_rows.builtin_rows("pg_am") if row[0] == oid and row[3] == "i"), None)
+    methods = _METHOD_PROPERTIES.get(name.lower())
+    return None if method is None or methods is None else method in methods
+
+
+@scalar("pg_index_has_property(regclass,text)", context=True)
+def pg_index_has_property(context: Context, oid: int, name: str) -> bool | None:
+    index, methods = context.catalog.objects.get(oid), _INDEX_PROPERTIES.get(name.lower())
+    return index.method in methods if isinstance(index, Index) and methods is not None else None
+
+
+@scalar("pg_index_column_has_property(regclass,int4,text)", context=True)
+def pg_index_column_has_property(context: Context, oid: int, column: int, name: str) -> bool | None:
+    index = context.catalog.objects.get(oid)
+    if not isinstance(index, Index) or not 0 < column <= len(index.key) + len(index.include):
+        return None
+    is_btree, is_key = index.method == "btree", column <= len(index.key)
+    properties = {"orderable": is_btree and is_key, "distance_orderable": False, "returnable": is_btree}
+    if is_key:
+        part = index.key[column - 1]
+        properties |= {
+            "asc": is_btree and not part.descending,
+            "desc": is_btree and part.descending,
+            "nulls_first": is_btree and part.nulls_first,
+            "nulls_last": is_btree and not part.nulls_first,
+            "search_array": is_btree,
+            "search_nulls": is_btree,
+        }
+    return properties.get(name.lower())
+
+
+# ── the helper functions of information_schema, which tools call in their own versions of its views ─────────────────
+
+
+def _true_type(attribute: Record, kind: Record, of_domain: str, of_column: str) -> Any:
+    column, row = dict(zip(attribute.names, attribute, strict=True)), dict(zip(kind.names, kind, strict=True))
+    if of_column not in column or of_domain not in row:
+        raise SqlError("42804", "the arguments must be rows of pg_attribute and pg_type")
+    return row[of_domain] if row["typtype"] == "d" else column[of_column]
+
+
+@scalar("information_schema._pg_truetypid(record,record)")
+def pg_truetypid(attribute: Record, kind: Record) -> Any:
+    return _true_type(attribute, kind, "typbasetype", "atttypid")
+
+
+@scalar("information_schema._pg_truetypmod(record,record)")
+def pg_truetypmod(attribute: Record, kind: Record) -> Any:
+    return _true_type(attribute, kind, "typtypmod", "atttypmod")
+
+
+def _type_column(column: str) -> Callable[[Context, int, int], Any]:
+    return lambda context, oid, typmod: (
+        type_columns(context.catalog, oid, typmod).get(column) if is_known_type(oid) else None
+    )
+
+
+for _helper, _column in {
+    "char_max_length": "character_maximum_length",
+    "char_octet_length": "character_octet_length",
+    "numeric_precision": "numeric_precision",
+    "numeric_precision_radix": "numeric_precision_radix",
+    "numeric_scale": "numeric_scale",
+    "datetime_precision": "datetime_precision",
+}.items():
+    scalar(f"information_schema._pg_{_helper}(oid,int4)", context=True)(_type_column(_column))
+
+
+# ── the functions that PostgreSQL's system views are made of ────────────────────────────────────────────────────────
+
+_VIEW_FUNCTIONS = {
+    "pg_available_extension_versions": "pg_available_extension_versions",
+    "pg_available_extensions": "pg_available_extensions",
+    "pg_cursor": "pg_cursors",
+    "pg_get_replication_slots": "pg_replication_slots",
+    "pg_hba_file_rules": "pg_hba_file_rules",
+    "pg_ident_file_mappings": "pg_ident_file_mappings",
+    "pg_lock_status": "pg_locks",
+    "pg_prepared_statement": "pg_prepared_statements",
+    "pg_show_all_settings": "pg_settings",
+    "pg_stat_get_archiver": "pg_stat_archiver",
+    "pg_stat_get_recovery_prefetch": "pg_stat_recovery_prefetch",
+    "pg_stat_get_wal": "pg_stat_wal",
+    "pg_timezone_abbrevs": "pg_timezone_abbrevs",
+    "pg_timezone_names": "pg_timezone_names",
+}
+"""Here it is the other way round: each function returns columns of its view."""
+
+
+def _register_view_function(proc: Proc, view: str) -> None:
+    def rows(context: Context) -> Iterator[tuple[Any, ...]]:
+        relation = registry.find("pg_catalog", view)
+        assert relation is not None
+        names = [name for name, _, _ in relation.columns]
+        places = [names.index(name) for name, _ in proc.output_columns]
+        record = record_class(tuple([kind for _, kind in proc.output_columns]), tuple([names[at] for at in places]))
+        return (record([row[place] for place in places]) for row in relation.rows(context))
+
+    if proc.returns_set:
+        set_returning(f"{proc.name}()", context=True)(rows)
+    else:
+        scalar(f"{proc.name}()", context=True)(lambda context: next(rows(context)))
+
+
+for _function, _view_name in _VIEW_FUNCTIONS.items():
+    _register_view_function(procs_by_name(_function)[0], _view_name)
+
+
+@set_returning("pg_stat_get_progress_info(text)")
+def pg_stat_get_progress_info(command: str) -> Iterator[tuple[Any, ...]]:
+    """VACUUM has no work to do, so none is ever in progress."""
+    if command.upper() != "VACUUM":
+        raise unsupported(f"pg_stat_get_progress_info for {command}")
+    return iter(())
+
+
+@set_returning("pg_ls_waldir()")
+def pg_ls_waldir() -> Iterator[tuple[Any, ...]]:
+    """There are no WAL files. The node's metrics have the size of the journal."""
+    return iter(())
+
+
+# ── privileges as rows ──────────────────────────────────────────────────────────────────────────────────────────────
+
+
+@set_returning("aclexplode(_aclitem)", context=True)
+def aclexplode(context: Context, items: list[str | None]) -> Iterator[tuple[int, int, str, bool]]:
+    if not items or isinstance(items[0], list):
+        raise SqlError("22023", "ACL arrays must be one-dimensional")
+    if None in items:
+        raise SqlError("22004", "ACL arrays must not contain null values")
+    for item in cast(list[str], items):
+        grantee, _, rest = item.rpartition("=")
+        letters, _, grantor = rest.partition("/")
+        grantee_oid = 0 if not grantee else _role_oid(context, grantee)
+        for place, letter in enumerate(letters):
+            if letter != "*":
+                yield (
+                    _role_oid(context, grantor),
+                    grantee_oid,
+                    PRIVILEGES_BY_LETTER[letter],
+                    letters[place + 1 : place + 2] == "*",
+                )
+
+
+def _role_oid(context: Context, name: str) -> int:
+    role = context.catalog.role(object_names.split_name(name)[-1])
+    return 0 if role is None else role.oid
+
+
+@scalar("acldefault(char,oid)", context=True)
+def acldefault(context: Context, kind: str, owner: int) -> list[str]:
+    role = context.catalog.objects.get(owner)
+    name = quote_identifier(role.name) if isinstance(role, Role) else str(owner)
+    letters = {"r": "arwdDxt", "s": "rwU", "n": "UC", "d": "CTc", "f": "X", "T": "U", "l": "U"}.get(kind)
+    if letters is None:
+        return []
+    public = {"d": "=Tc/", "f": "=X/", "T": "=U/", "l": "=U/"}.get(kind)
+    return [*([f"{public}{name}"] if public else []), f"{name}={letters}/{name}"]
+
+
+# ── describing objects ──────────────────────────────────────────────────────────────────────────────────────────────
+
+
+@scalar("pg_describe_object(oid,oid,int4)", context=True)
+def pg_describe_object(context: Context, class_oid: int, oid: int, part: int) -> str | None:
+    if class_oid in (PUBLICATION_REL_OID, PUBLICATION_NAMESPACE_OID):
+        return describe_entry(context, oid)
+    if class_oid in _PARTS:
+        return next((text for found, text in _PARTS[class_oid](context) if found == oid), None)
+    item = context.catalog.objects.get(oid)
+    if item is None:
+        system = object_names.relation_to_text(oid, context) if class_oid == CLASS_OID else None
+        kind = "composite type" if object_names.composite_of(oid, context) is not None else "table"
+        return None if system is None else f"{kind} {system}"
+    if isinstance(item, Role):
+        return f"role {item.name}"
+    if isinstance(item, Database | Publication | Extension):
+        return f"{type(item).__name__.lower()} {item.name}"
+    if isinstance(item, UserType):
+        return f"type {object_ddl.type_text(context, oid)}"
+    name = object_names.relation_to_text(oid, context)
+    if name is None:
+        return f"schema {item.name}"
+    if part and isinstance(item, AnyView | Table):
+        return f"column {item.columns[part - 1].name} of {object_kind(item)} {name}"
+    return f"{object_kind(item)} {name}"
+
+
+def _described(context: Context, item: Table | AnyView) -> str:
+    return f"{object_kind(item)} {object_names.relation_to_text(item.oid, context)}"
+
+
+def _relations(context: Context) -> Iterator[Table | AnyView]:
+    return (item for item in context.catalog.objects.values() if isinstance(item, AnyView | Table))
+
+
+def _constraints(context: Context) -> Iterator[tuple[int, str]]:
+    for item in context.catalog.objects.values():
+        if isinstance(item, Table | Domain):
+            for constraint in item.constraints:
+                of = f" on {_described(context, item)}" if isinstance(item, Table) else ""
+                yield constraint.oid, f"constraint {constraint.name}{of}"
+
+
+def _defaults(context: Context) -> Iterator[tuple[int, str]]:
+    for item in _relations(context):
+        for column in item.columns:
+            if column.default is not None:
+                of = f"column {column.name} of {_described(context, item)}"
+                yield default_oid(item.oid, column.number), f"default value for {of}"
+
+
+def _policies(context: Context) -> Iterator[tuple[int, str]]:
+    for item in _relations(context):
+        for policy in item.policies if isinstance(item, Table) else ():
+            yield policy.oid, f"policy {policy.name} on {_described(context, item)}"
+
+
+def _view_rules(context: Context) -> Iterator[tuple[int, str]]:
+    for item in _relations(context):
+        if isinstance(item, AnyView):
+            yield rule_oid(item.oid), f"rule _RETURN on {_described(context, item)}"
+
+
+def _types(context: Context) -> Iterator[tuple[int, str]]:
+    types = [(item.oid, array_of(item.oid)) for item in context.catalog.types]
+    types += [(item.type, item.array_type) for item in _relations(context)]
+    for oid, array in types:
+        text = f"type {object_ddl.type_text(context, oid)}"
+        yield oid, text
+        yield array, f"{text}[]"
+
+
+_PARTS: dict[int, Callable[[Context], Iterator[tuple[int, str]]]] = {
+    CONSTRAINT_OID: _constraints,
+    ATTRDEF_OID: _defaults,
+    POLICY_OID: _policies,
+    REWRITE_OID: _view_rules,
+    TYPE_OID: _types,
+}
+"""What is no object of its own in the catalog: (OID, description) of all that there is, by system relation."""
+
+
+# ── counters ────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+_ZERO_COUNTERS = (
+    "numscans", "tuples_returned", "tuples_fetched",
+    "tuples_hot_updated", "tuples_newpage_updated", "dead_tuples", "ins_since_vacuum", "blocks_fetched",
+    "blocks_hit", "vacuum_count", "autovacuum_count", "xact_numscans",
+    "xact_tuples_returned", "xact_tuples_fetched", "xact_tuples_inserted", "xact_tuples_updated", "xact_tuples_deleted",
+    "xact_tuples_hot_updated", "xact_tuples_newpage_updated", "xact_blocks_fetched", "xact_blocks_hit",
+    "db_blocks_fetched", "db_blocks_hit", "db_tuples_returned", "db_tuples_fetched", "db_conflict_all",
+    "db_conflict_bufferpin", "db_conflict_lock", "db_conflict_logicalslot", "db_conflict_snapshot",
+    "db_conflict_startup_deadlock", "db_conflict_tablespace",
+)  # fmt: skip
+_NO_TIMES = ("lastscan", "last_vacuum_time", "last_autovacuum_time", "db_stat_reset_time")
+
+
+def _constant(value: int | None) -> Callable[[int], int | None]:
+    def counter(oid: int) -> int | None:
+        return value
+
+    return counter
+
+
+for _name in _ZERO_COUNTERS:
+    scalar(f"pg_stat_get_{_name}(oid)")(_constant(0))
+for _name in _NO_TIMES:
+    scalar(f"pg_stat_get_{_name}(oid)")(_constant(None))
+
+
+_ACTIVITY: dict[str, Callable[[TableActivity], int | None]] = {
+    "live_tuples": lambda activity: activity.live,
+    "tuples_inserted": lambda activity: activity.inserted,
+    "tuples_updated": lambda activity: activity.updated,
+    "tuples_deleted": lambda activity: activity.deleted,
+    "mod_since_analyze": lambda activity: activity.changed,
+    "analyze_count": analyze_count,
+    "autoanalyze_count": lambda activity: activity.looked_at_count,
+    "last_analyze_time": lambda activity: postgres_time(activity.analyzed_at),
+    "last_autoanalyze_time": lambda activity: postgres_time(activity.looked_at),
+}
+_NOTHING = TableActivity(0)
+
+
+def _activity(read: Callable[[TableActivity], int | None]) -> Callable[[Context, int], int | None]:
+    def counter(context: Context, oid: int) -> int | None:
+        item = context.catalog.objects.get(oid)
+        return read(context.system.table_activity(item) if isinstance(item, Table) else _NOTHING)
+
+    return counter
+
+
+for _name, _read in _ACTIVITY.items():
+    scalar(f"pg_stat_get_{_name}(oid)", context=True)(_activity(_read))
+
+
+@scalar("pg_stat_get_db_numbackends(oid)", context=True)
+def pg_stat_get_db_numbackends(context: Context, oid: int) -> int:
+    return sum(session.database == oid for session in context.system.sessions())
+
+
+_DATABASE_ACTIVITY: dict[str, Callable[[DatabaseActivity], int]] = {
+    "xact_commit": lambda activity: activity.committed,
+    "xact_rollback": lambda activity: activity.rolled_back,
+    "sessions": lambda activity: activity.sessions,
+    "deadlocks": lambda activity: activity.deadlocks,
+    "temp_files": lambda activity: activity.temporary_files,
+    "temp_bytes": lambda activity: activity.temporary_bytes,
+    "tuples_inserted": lambda activity: activity.inserted,
+    "tuples_updated": lambda activity: activity.updated,
+    "tuples_deleted": lambda activity: activity.deleted,
+}
+
+
+def _database_activity(read: Callable[[DatabaseActivity], int]) -> Callable[[Context, int], int]:
+    return lambda context, oid: read(context.system.database_activity(oid))
+
+
+for _name, _count in _DATABASE_ACTIVITY.items():
+    scalar(f"pg_stat_get_db_{_name}(oid)", context=True)(_database_activity(_count))
+
+
+@scalar("age(xid)", "mxid_age(xid)")
+def age(xid: int) -> int:
+    """Transaction ids never wrap around here, so nothing grows old."""
+    return 0
+
+
+@scalar("txid_current_if_assigned()", "pg_current_xact_id_if_assigned()", context=True)
+def txid_current_if_assigned(context: Context) -> int | None:
+    return context.transaction_id_if_assigned
+
+
+@scalar("sys.transaction_status(int8)", context=True, blocking=True)
+def transaction_status(context: Context, txid: int) -> Generator[float, None, str]:
+    """What became of a transaction: `committed`, `aborted`, `in progress` (open on the node that is asked) or `unknown`.
+
+    The question decides it: a transaction that has not committed by then, wherever it is, never will (its COMMIT gets 40001), so
+    `aborted` means that it is safe to try again. `unknown` is what a node without a majority says, and where the journal retains
+    too little. A transaction that wrote nothing is not in the journal. `txid_status` and `pg_xact_status` are PostgreSQL's names
+    for the same, with NULL for what is not known; `txid_current()` tells the id beforehand, and DETAIL of 40003 afterwards.
+    """
+    return context.system.transaction_status(txid)
+
+
+@scalar("sys.wait_for_job(text)", context=True, blocking=True)
+def wait_for_job(context: Context, job_id: str) -> Generator[float, None, bool]:
+    """Wait until a job of `sys.jobs` is complete; an error says why it has failed. `CALL sys.wait_for_job(…)` does the same, as in Aurora DSQL."""
+    yield from context.system.wait_for_job(job_id)
+    return True
+
+
+@scalar("txid_status(int8)", "pg_xact_status(xid8)", context=True, blocking=True)
+def pg_xact_status(context: Context, txid: int) -> Generator[float, None, str | None]:
+    """PostgreSQL's names for it; what is not known is NULL there."""
+    status = yield from context.system.transaction_status(txid)
+    return None if status == "unknown" else status
+
+
+@set_returning("pg_options_to_table(_text)")
+def pg_options_to_table(options: list[str | None]) -> Iterator[tuple[str, str | None]]:
+    for option in flatten(options):
+        if option is None:
+            raise SqlError("22004", "null array element not allowed in this context")
+        name, separator, value = option.partition("=")
+        yield (name, value if separator else None)

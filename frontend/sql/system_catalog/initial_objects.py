@@ -1,0 +1,105 @@
+"""What every database has from the start, for pg_dump to leave it out: first privileges, and the schema sys as an extension's.
+
+That extension is PL/pgSQL's, which every PostgreSQL lists: what a program writes down of a schema here, with the extensions that it has, loads into any other.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from frontend.access.privileges import OWN_RELATION_ACL, first_acls
+from frontend.builtin.extensions import EXTENSIONS
+from frontend.builtin.installed_extensions import installed_functions
+from frontend.builtin.procs import SYS_PROCS
+from frontend.evaluation.context import Context
+from frontend.sql.system_catalog import registry
+from frontend.sql.system_catalog.object_ddl import acl_texts
+from frontend.sql.system_catalog.registry import Row, rows_of
+from frontend.sql.system_catalog.relations import (
+    CLASS_OID,
+    EXTENSION_OID,
+    NAMESPACE_OID,
+    OPERATOR_CLASS_OID,
+    OPERATOR_FAMILY_OID,
+    extension_operator_classes,
+)
+from storage.catalog.bootstrap import bootstrap_catalog
+from storage.catalog.objects import BOOTSTRAP_ROLE_OID, PG_CATALOG_OID, PUBLIC_OID, SYS_SCHEMA_OID
+
+PROC_OID = 1255
+TYPE_OID = 1247
+PLPGSQL_EXTENSION_OID = 13002
+_DEFAULT_ACL_BASE = 0x80000000
+PLPGSQL = EXTENSIONS["plpgsql"]
+_CLASSES = {"schema": NAMESPACE_OID, "relation": CLASS_OID, "function": PROC_OID}
+
+
+@rows_of("pg_catalog", "pg_init_privs")
+def _pg_init_privs(context: Context) -> Iterator[Row]:
+    first = bootstrap_catalog()
+    for (kind, oid), acl in first_acls().items():
+        yield (oid, _CLASSES[kind], 0, "i", acl_texts(first, acl))
+    for relation in registry.all_relations():
+        if relation.schema == "sys":
+            yield (relation.oid, CLASS_OID, 0, "i", acl_texts(first, OWN_RELATION_ACL))
+    public = context.catalog.schema("public")
+    if public is not None and (public.is_initial or public.oid == PUBLIC_OID):
+        yield (public.oid, NAMESPACE_OID, 0, "i", acl_texts(first, first.objects[PUBLIC_OID].acl))
+    for extension in context.catalog.extensions.values():
+        for oid in extension.relations:  # a dump has what differs from this
+            yield (oid, CLASS_OID, 0, "e", acl_texts(context.catalog, context.catalog.objects[oid].acl))
+
+
+@rows_of("pg_catalog", "pg_default_acl")
+def _pg_default_acl(context: Context) -> Iterator[Row]:
+    for item in context.catalog.database.default_acls:
+        oid = _DEFAULT_ACL_BASE + (item.role * 65_537 + item.schema * 8 + "rSfTn".index(item.kind)) % _DEFAULT_ACL_BASE
+        yield (oid, item.role, item.schema, item.kind, acl_texts(context.catalog, item.acl))
+
+
+@rows_of("pg_catalog", "pg_extension")
+def _pg_extension(context: Context) -> Iterator[Row]:
+    yield (PLPGSQL_EXTENSION_OID, PLPGSQL.name, BOOTSTRAP_ROLE_OID, PG_CATALOG_OID, False, PLPGSQL.release, None, None)
+    for item in context.catalog.extensions.values():
+        relocatable = EXTENSIONS[item.name].relocatable
+        yield (item.oid, item.name, item.owner, item.schema, relocatable, item.release, None, None)
+
+
+def _installed(context: Context, name: str) -> str | None:
+    if name == PLPGSQL.name:
+        return PLPGSQL.release
+    found = context.catalog.extensions.get(name)
+    return None if found is None else found.release
+
+
+@rows_of("pg_catalog", "pg_available_extensions")
+def _pg_available_extensions(context: Context) -> Iterator[Row]:
+    for fact in EXTENSIONS.values():
+        yield (fact.name, fact.release, _installed(context, fact.name), fact.comment)
+
+
+@rows_of("pg_catalog", "pg_available_extension_versions")
+def _pg_available_extension_versions(context: Context) -> Iterator[Row]:
+    for fact in EXTENSIONS.values():
+        installed = _installed(context, fact.name) == fact.release
+        yield (fact.name, fact.release, installed, True, True, fact.relocatable, fact.schema, None, fact.comment)
+
+
+def extension_members(context: Context) -> Iterator[Row]:
+    """Rows of pg_depend for what belongs to extensions."""
+    members = [(NAMESPACE_OID, SYS_SCHEMA_OID)]
+    members += [(CLASS_OID, relation.oid) for relation in registry.all_relations() if relation.schema == "sys"]
+    members += [(PROC_OID, proc.oid) for proc in SYS_PROCS]
+    for class_oid, oid in members:
+        yield (class_oid, oid, 0, EXTENSION_OID, PLPGSQL_EXTENSION_OID, 0, "e")
+    for extension, proc in installed_functions(context.catalog):
+        yield (PROC_OID, proc.oid, 0, EXTENSION_OID, extension.oid, 0, "e")
+    for extension, row in extension_operator_classes(context.catalog):
+        for class_oid in (OPERATOR_CLASS_OID, OPERATOR_FAMILY_OID):
+            yield (class_oid, row[0], 0, EXTENSION_OID, extension.oid, 0, "e")
+    for extension in context.catalog.extensions.values():
+        for _, type_oid in EXTENSIONS[extension.name].types:
+            yield (TYPE_OID, type_oid, 0, EXTENSION_OID, extension.oid, 0, "e")
+        for relation_oid in extension.relations:
+            yield (CLASS_OID, relation_oid, 0, EXTENSION_OID, extension.oid, 0, "e")
+        yield (EXTENSION_OID, extension.oid, 0, NAMESPACE_OID, extension.schema, 0, "n")

@@ -1,0 +1,376 @@
+"""SQL text that defines catalog objects, as PostgreSQL's pg_get_constraintdef, pg_get_indexdef and pg_get_viewdef print it.
+
+Names are qualified where the search path does not find them, except where PostgreSQL always qualifies (the table of an index).
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence as Items
+from typing import TYPE_CHECKING
+
+from frontend.access.acl import HISTORY
+from frontend.builtin import catalog_rows
+from frontend.builtin.extensions import EXTENSIONS
+from frontend.builtin.installed_extensions import extension_function
+from frontend.builtin.keywords import quote_identifier
+from frontend.sql.parser.syntax import FunctionCall
+from storage.catalog.objects import (
+    AnyView,
+    Catalog,
+    Column,
+    Constraint,
+    Domain,
+    Index,
+    KeyPart,
+    Relation,
+    Schema,
+    Sequence,
+    Table,
+    UserRange,
+    UserType,
+    View,
+)
+
+if TYPE_CHECKING:
+    from frontend.evaluation.context import Context
+
+_ACTIONS = {"a": "", "r": "RESTRICT", "c": "CASCADE", "n": "SET NULL", "d": "SET DEFAULT"}
+_REGCLASS = re.compile(r"'((?:[^']|'')*)'::regclass")
+_NAME_PART = re.compile(r'"((?:[^"]|"")*)"|([^".]+)')
+_FUNCTION_CALL = re.compile(r'[a-z_"][\w".]*\(.*\)\Z', re.IGNORECASE | re.DOTALL)
+
+
+def schema_name(catalog: Catalog, item: Relation | UserType) -> str:
+    """The name of the relation's or type's schema."""
+    schema = catalog.objects[item.schema]
+    assert isinstance(schema, Schema)
+    return schema.name
+
+
+def is_visible(context: Context, item: Relation) -> bool:
+    """Whether the relation is what its name alone means under the search path."""
+    catalog = context.catalog
+    for name in context.search_path:
+        schema = catalog.schema(name)
+        found = None if schema is None else catalog.relation(schema.oid, item.name)
+        if found is not None:
+            return found.oid == item.oid
+    return False
+
+
+def relation_text(context: Context, item: Relation) -> str:
+    """The relation's name as SQL text, qualified unless it is visible."""
+    if is_visible(context, item):
+        return quote_identifier(item.name)
+    return f"{quote_identifier(schema_name(context.catalog, item))}.{quote_identifier(item.name)}"
+
+
+def column_list(columns: Items[Column], numbers: Items[int]) -> str:
+    """Column names by attribute number, separated by commas."""
+    return ", ".join(quote_identifier(columns[number - 1].name) for number in numbers)
+
+
+_CAST_TO_QUALIFIED = re.compile(
+    r"""'(?:[^']|'')*'|"(?:[^"]|"")*"(?!\.)|::((?:"(?:[^"]|"")*"|[\w$]+)\.(?:"(?:[^"]|"")*"|[\w$]+))"""
+)
+"""String literals and quoted names, which are passed over, or the type of a cast with its schema."""
+
+
+_VALUE = re.compile(r"""'(?:[^']|'')*'|"(?:[^"]|"")*"|\bvalue\b""")
+"""The same, or what a domain's check is about."""
+
+
+def _with_short_types(context: Context, text: str) -> str:
+    names = {}
+    for item in context.catalog.types:
+        qualified = f"{quote_identifier(schema_name(context.catalog, item))}.{quote_identifier(item.name)}"
+        if qualified in text:
+            names[qualified] = type_text(context, item.oid)
+
+    def shortened(match: re.Match[str]) -> str:
+        return "::" + names.get(match[1], match[1]) if match[1] else match[0]
+
+    return _CAST_TO_QUALIFIED.sub(shortened, text) if names else text
+
+
+def type_text(context: Context, oid: int, typmod: int | None = None) -> str:
+    """format_type: a type's name as SQL text, qualified unless the search path finds it."""
+    from frontend.sql.binder.types import Types
+
+    return Types(context.catalog).written(oid, context.search_path, typmod)
+
+
+def expression_text(context: Context, text: str) -> str:
+    """A stored expression as it reads under the search path: types, regclass constants and functions lose a schema that is not needed."""
+    if context.catalog.extensions or any(isinstance(item, UserRange) for item in context.catalog.types):
+        text = _without_schemas(context, text)
+    return _shortened(context, text)
+
+
+def _shortened(context: Context, text: str) -> str:
+    """An expression or a query without the schemas of types and regclass constants that are found anyway."""
+    text = _with_short_types(context, text)
+    if "::regclass" not in text:
+        return text
+
+    def shortened(match: re.Match[str]) -> str:
+        parts = _NAME_PART.findall(match.group(1).replace("''", "'"))
+        names = [plain or quoted.replace('""', '"') for quoted, plain in parts]
+        schema = context.catalog.schema(names[0]) if len(names) == 2 else None
+        item = None if schema is None else context.catalog.relation(schema.oid, names[1])
+        if not isinstance(item, Sequence):
+            return match.group(0)
+        return "'" + relation_text(context, item).replace("'", "''") + "'::regclass"
+
+    return _REGCLASS.sub(shortened, text)
+
+
+def _without_schemas(context: Context, text: str) -> str:
+    """The text without the schemas of functions that are found anyway. All else stays as it is printed: only the names are cut out."""
+    from frontend.sql.deparse.stored_text import parsed_expression, walk
+
+    places = [
+        (node.position - 1, f"{quote_identifier(node.names[0])}.")
+        for node in walk(parsed_expression(text))
+        if isinstance(node, FunctionCall) and is_found_anyway(context, node.names)
+    ]
+    for place, qualifier in sorted(places, reverse=True):
+        if text.startswith(qualifier, place):
+            text = text[:place] + text[place + len(qualifier) :]
+    return text
+
+
+def is_found_anyway(context: Context, names: Items[str]) -> bool:
+    """Whether a function of an extension or of a range type is found without the schema that it is written with."""
+    if len(names) != 2:
+        return False
+    if extension_function(context.catalog, context.search_path, names[1:]) is not None:
+        return True
+    schema = context.catalog.schema(names[0])
+    made = None if schema is None else context.catalog.type(schema.oid, names[1])
+    return made is not None and type_text(context, made.oid) == quote_identifier(made.name)
+
+
+# ── constraints ─────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def constraint_definition(
+    context: Context, table: Table | Domain, constraint: Constraint, *, readable: bool = False
+) -> str:
+    """pg_get_constraintdef."""
+    if constraint.kind == "c":
+        condition = parenthesised(expression_text(context, constraint.expression or ""))
+        if readable:
+            condition = pretty(condition)
+        if isinstance(table, Domain):  # printed anew it looks like a column
+            condition = _VALUE.sub(lambda match: match[0].upper() if match[0] == "value" else match[0], condition)
+        text = f"CHECK ({condition})"
+        return text + " NO INHERIT" * constraint.no_inherit + " NOT VALID" * (not constraint.validated)
+    assert isinstance(table, Table)
+    catalog = context.catalog
+    match constraint.kind:
+        case "p" | "u":
+            text = "PRIMARY KEY" if constraint.kind == "p" else "UNIQUE"
+            index = catalog.objects.get(constraint.index)
+            if isinstance(index, Index) and index.nulls_not_distinct:
+                text += " NULLS NOT DISTINCT"
+            text += f" ({column_list(table.columns, constraint.columns)})"
+            if isinstance(index, Index) and index.include:
+                text += f" INCLUDE ({column_list(table.columns, index.include)})"
+            if isinstance(index, Index) and index.options:
+                text += f" WITH ({_options(index.options)})"
+        case _:
+            target = catalog.table(constraint.foreign_table)
+            text = (
+                f"FOREIGN KEY ({column_list(table.columns, constraint.columns)}) REFERENCES "
+                f"{relation_text(context, target)}({column_list(target.columns, constraint.foreign_columns)})"
+            )
+            if constraint.match_full:
+                text += " MATCH FULL"
+            if constraint.on_update != "a":
+                text += f" ON UPDATE {_ACTIONS[constraint.on_update]}"
+            if constraint.on_delete != "a":
+                text += f" ON DELETE {_ACTIONS[constraint.on_delete]}"
+                if constraint.on_delete_columns:
+                    text += f" ({column_list(table.columns, constraint.on_delete_columns)})"
+    if constraint.deferrable:
+        text += " DEFERRABLE"
+    if constraint.initially_deferred:
+        text += " INITIALLY DEFERRED"
+    if not constraint.validated:
+        text += " NOT VALID"
+    return text
+
+
+def _stands_alone(text: str) -> bool:
+    """Whether a stored condition is a column or a call."""
+    from frontend.sql.binder.stored_expressions import parse_stored
+    from frontend.sql.deparse.statements import is_call
+    from frontend.sql.parser import syntax
+
+    node = parse_stored(text)
+    return isinstance(node, syntax.ColumnReference) or is_call(node)
+
+
+def parenthesised(text: str) -> str:
+    """The expression in one pair of parentheses of its own."""
+    return text if _is_parenthesised(text) else f"({text})"
+
+
+def pretty(text: str) -> str:
+    """A stored expression with parentheses that only make precedence plain left out, as PostgreSQL's pretty-printing does."""
+    from frontend.sql.binder.stored_expressions import parse_stored
+    from frontend.sql.deparse.statements import deparse_expression
+
+    return deparse_expression(parse_stored(text), pretty=True)
+
+
+def _is_parenthesised(text: str) -> bool:
+    """Whether the first parenthesis closes with the last character."""
+    if not text.startswith("(") or not text.endswith(")"):
+        return False
+    depth = 0
+    quote = ""
+    for place, character in enumerate(text):
+        if quote:
+            if character == quote:
+                quote = ""
+        elif character in "'\"":
+            quote = character
+        elif character == "(":
+            depth += 1
+        elif character == ")":
+            depth -= 1
+            if depth == 0:
+                return place == len(text) - 1
+    return False
+
+
+def _options(options: dict[str, str]) -> str:
+    return ", ".join(f"{name}={_option_value(value)}" for name, value in options.items())
+
+
+def _option_value(value: str) -> str:
+    if re.match(r"[a-z_][a-z0-9_]*\Z", value):
+        return value
+    return "'" + value.replace("'", "''") + "'"
+
+
+# ── indexes ─────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def index_column_definition(context: Context, index: Index, position: int, *, readable: bool = False) -> str:
+    """pg_get_indexdef with a column number (from 1): the key or included column without its options."""
+    table = context.catalog.table(index.table)
+    if position <= len(index.key):
+        return _key_text(context, table, index.key[position - 1], readable=readable)
+    place = position - len(index.key) - 1
+    return quote_identifier(table.columns[index.include[place] - 1].name) if place < len(index.include) else ""
+
+
+def _key_text(context: Context, table: Table, part: KeyPart, *, readable: bool = False) -> str:
+    if part.expression is None:
+        return quote_identifier(table.columns[part.number - 1].name)
+    text = expression_text(context, part.expression)
+    if readable:
+        text = pretty(text)
+    return text if _FUNCTION_CALL.match(text) and not text.startswith("(") else f"({text})"
+
+
+def _collation_name(oid: int) -> str:
+    return next(quote_identifier(row[1]) for row in catalog_rows.builtin_rows("pg_collation") if row[0] == oid)
+
+
+def _operator_class_text(context: Context, name: str) -> str:
+    catalog = context.catalog
+    for extension in catalog.extensions.values():
+        if name in EXTENSIONS[extension.name].operator_classes:
+            schema = catalog.objects[extension.schema].name
+            if schema not in context.search_path:
+                return f"{quote_identifier(schema)}.{quote_identifier(name)}"
+    return quote_identifier(name)
+
+
+def index_definition(context: Context, index: Index, *, qualified: bool = True) -> str:
+    """pg_get_indexdef."""
+    catalog = context.catalog
+    table = catalog.table(index.table)
+    name = f"{quote_identifier(schema_name(catalog, table))}.{quote_identifier(table.name)}"
+    if not qualified:
+        name = relation_text(context, table)
+    keys = []
+    for part in index.key:
+        text = _key_text(context, table, part, readable=not qualified)
+        if part.collation:
+            text += f" COLLATE {_collation_name(part.collation)}"
+        if part.operator_class:
+            text += f" {_operator_class_text(context, part.operator_class)}"
+        if part.descending:
+            text += " DESC"
+            if not part.nulls_first:
+                text += " NULLS LAST"
+        elif part.nulls_first:
+            text += " NULLS FIRST"
+        keys.append(text)
+    text = f"CREATE {'UNIQUE ' if index.unique else ''}INDEX {quote_identifier(index.name)} ON {name} USING {index.method} ({', '.join(keys)})"
+    if index.include:
+        text += f" INCLUDE ({column_list(table.columns, index.include)})"
+    if index.nulls_not_distinct:
+        text += " NULLS NOT DISTINCT"
+    if index.options:
+        text += f" WITH ({_options(index.options)})"
+    if index.predicate is not None:
+        condition = expression_text(context, index.predicate)
+        if not _stands_alone(condition):
+            condition = parenthesised(condition)
+        text += f" WHERE {condition if qualified else pretty(condition)}"
+    return text
+
+
+# ── views ───────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def view_definition(context: Context, view: AnyView, *, readable: bool = False) -> str:
+    """pg_get_viewdef: the query, with schemas only where the search path needs them, and a semicolon."""
+    from frontend.sql.deparse.layout import deparse_view
+    from frontend.sql.deparse.stored_text import parse_view, walk
+    from frontend.sql.parser.syntax import TableItem
+
+    query = parse_view(view.query)
+    catalog = context.catalog
+    tables: dict[int, list[str]] = {}
+    for node in walk(query):
+        if isinstance(node, TableItem) and node.relation.schema is not None:
+            schema = catalog.schema(node.relation.schema)
+            found = None if schema is None else catalog.relation(schema.oid, node.relation.name)
+            if isinstance(found, Table | View):
+                tables[id(node)] = [column.name for column in found.columns if not column.dropped]
+            if (found is not None and is_visible(context, found)) or node.relation.schema == "pg_catalog":
+                node.relation.schema = None
+        elif isinstance(node, FunctionCall) and is_found_anyway(context, node.names):
+            node.names = node.names[1:]
+    names = [column.name for column in view.columns]
+    text = deparse_view(query, names, lambda item: tables.get(id(item), ()), pretty=readable)
+    return _shortened(context, text + ";")
+
+
+def acl_texts(catalog: Catalog, acl: Items[tuple[int, int, str]] | None) -> list[str] | None:
+    """Format an ACL as aclitem texts, without HISTORY."""
+    if acl is None:
+        return None
+    return [
+        f"{'' if grantee == 0 else _role_name(catalog, grantee)}={letters}/{_role_name(catalog, grantor)}"
+        for grantee, grantor, stored in acl
+        if (letters := stored.partition(HISTORY)[0])  # it is the last code of an entry
+    ]
+
+
+def _role_name(catalog: Catalog, oid: int) -> str:
+    role = catalog.objects.get(oid)
+    return str(oid) if role is None else quote_identifier(role.name)
+
+
+def not_null_name(table: Table, column: Column) -> str:
+    """The name that PostgreSQL 16 makes up for a NOT NULL."""
+    return f"{table.schema}_{table.oid}_{column.number}_not_null"

@@ -1,0 +1,190 @@
+"""Publications in the catalogue: pg_publication and what hangs on it, pg_get_publication_tables(), pg_relation_is_publishable().
+
+What a publication says of one table is asked here by DDL and by the stream of changes, too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from frontend.builtin.keywords import quote_identifier
+from frontend.builtin.registry import scalar, set_returning
+from frontend.errors import SqlError
+from frontend.evaluation.context import Context, plain_context
+from frontend.sql.binder.stored_expressions import BoundExpression, bind_expression, parse_stored
+from frontend.sql.system_catalog.object_ddl import expression_text, relation_text, schema_name
+from frontend.sql.system_catalog.registry import Row, find_by_oid, rows_of
+from frontend.types.arrays import flatten
+from storage.catalog.objects import (
+    Catalog,
+    Index,
+    MaterializedView,
+    Publication,
+    PublishedRelation,
+    Relation,
+    Table,
+    is_temporary,
+)
+
+# ── what a publication says of a table ──────────────────────────────────────────────────────────────────────────────
+
+
+def is_publishable(table: Table) -> bool:
+    """Whether a publication can have the table. Those that it cannot have PostgreSQL does not send, and nobody who follows expects them."""
+    return not (table.unlogged or is_temporary(table.oid) or isinstance(table, MaterializedView))
+
+
+def publishes(publication: Publication, table: Table) -> bool:
+    """Whether the table is in the publication: by name, with its schema, or with all others."""
+    return is_publishable(table) and (
+        publication.all_tables
+        or any(entry.schema == table.schema for entry in publication.schemas)
+        or any(entry.table == table.oid for entry in publication.tables)
+    )
+
+
+def entry_of(publication: Publication, table: Table) -> PublishedRelation | None:
+    """The entry whose filter and column list count; none where the publication has the table's whole schema."""
+    if any(entry.schema == table.schema for entry in publication.schemas):
+        return None
+    return next((entry for entry in publication.tables if entry.table == table.oid), None)
+
+
+def published_columns(table: Table, entry: PublishedRelation | None) -> tuple[int, ...]:
+    """Attribute numbers of the columns that are sent, in order; dropped and generated ones never are."""
+    listed = None if entry is None else entry.columns
+    return tuple(
+        [
+            column.number
+            for column in table.columns
+            if not column.dropped and not column.generated and (listed is None or column.number in listed)
+        ]
+    )
+
+
+def bound_filter(catalog: Catalog, table: Table, text: str) -> BoundExpression:
+    """A stored row filter over the columns of its table, whose ids are their numbers."""
+    return bind_expression(
+        parse_stored(text), catalog, ("pg_catalog",), plain_context(catalog), "PUBLICATION WHERE", table=table
+    )
+
+
+def needed_columns(catalog: Catalog, entry: PublishedRelation) -> set[int]:
+    """Attribute numbers that the column list and the row filter name."""
+    used = set(entry.columns or ())
+    if entry.filter is not None:
+        used.update(bound_filter(catalog, catalog.table(entry.table), entry.filter).columns_used)
+    return used
+
+
+def published_tables(catalog: Catalog, publication: Publication) -> list[Table]:
+    """The publication's tables: those that it names first, then those of its schemas."""
+    every = [item for item in catalog.objects.values() if isinstance(item, Table) and is_publishable(item)]
+    if publication.all_tables:
+        return every
+    named = [catalog.table(entry.table) for entry in publication.tables]
+    taken = {table.oid for table in named}
+    return named + [table for table in every if table.oid not in taken and publishes(publication, table)]
+
+
+# ── relations ───────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+@rows_of("pg_catalog", "pg_publication")
+def _pg_publication(context: Context) -> Iterator[Row]:
+    for item in context.catalog.publications:
+        yield (
+            item.oid, item.name, item.owner, item.all_tables, item.inserts, item.updates, item.deletes, item.truncates, item.via_root,
+        )  # fmt: skip
+
+
+@rows_of("pg_catalog", "pg_publication_rel")
+def _pg_publication_rel(context: Context) -> Iterator[Row]:
+    for item in context.catalog.publications:
+        for entry in item.tables:
+            yield (
+                entry.oid,
+                item.oid,
+                entry.table,
+                entry.filter,
+                None if entry.columns is None else list(entry.columns),
+            )
+
+
+@rows_of("pg_catalog", "pg_publication_namespace")
+def _pg_publication_namespace(context: Context) -> Iterator[Row]:
+    for item in context.catalog.publications:
+        for entry in item.schemas:
+            yield (entry.oid, item.oid, entry.schema)
+
+
+@rows_of("pg_catalog", "pg_publication_tables", from_catalog=False)
+def _pg_publication_tables(context: Context) -> Iterator[Row]:
+    catalog = context.catalog
+    for item in catalog.publications:
+        for table in published_tables(catalog, item):
+            entry = entry_of(item, table)
+            names = [table.columns[number - 1].name for number in published_columns(table, entry)]
+            condition = None if entry is None or entry.filter is None else expression_text(context, entry.filter)
+            yield (item.name, schema_name(catalog, table), table.name, names or None, condition)
+
+
+def describe_entry(context: Context, oid: int) -> str | None:
+    """What pg_describe_object calls a table or a schema in a publication."""
+    catalog = context.catalog
+    for item in catalog.publications:
+        entries = {table.oid: f"table {relation_text(context, catalog.table(table.table))}" for table in item.tables}
+        entries |= {one.oid: f"schema {quote_identifier(catalog.objects[one.schema].name)}" for one in item.schemas}
+        if oid in entries:
+            return f"publication of {entries[oid]} in publication {quote_identifier(item.name)}"
+    return None
+
+
+# ── functions ───────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+@set_returning("pg_get_publication_tables(_text)", context=True)
+def pg_get_publication_tables(context: Context, names: list[str | None]) -> Iterator[tuple[Any, ...]]:
+    """(publication, table, attribute numbers, filter) of every table in these publications. 42704 where one does not exist."""
+    catalog = context.catalog
+    publications = []
+    for name in flatten(names):
+        if name is None:
+            raise SqlError("22004", "null array element not allowed in this context")
+        publication = catalog.publication(name)
+        if publication is None:
+            raise SqlError("42704", f'publication "{name}" does not exist')
+        publications.append(publication)
+    for publication in publications:
+        for table in published_tables(catalog, publication):
+            entry = entry_of(publication, table)
+            columns = list(published_columns(table, entry))
+            yield (publication.oid, table.oid, columns or None, None if entry is None else entry.filter)
+
+
+@scalar("pg_relation_is_publishable(regclass)", context=True)
+def pg_relation_is_publishable(context: Context, oid: int) -> bool | None:
+    item = context.catalog.objects.get(oid)
+    if not isinstance(item, Relation):
+        return None if find_by_oid(oid) is None else False
+    return isinstance(item, Table) and is_publishable(item)
+
+
+@scalar("pg_get_replica_identity_index(regclass)", context=True)
+def pg_get_replica_identity_index(context: Context, oid: int) -> int | None:
+    """The index whose key tells followers which row was changed; NULL where none does."""
+    table = context.catalog.objects.get(oid)
+    if not isinstance(table, Table):
+        return None
+    index = identity_index(context.catalog, table)
+    return None if index is None else index.oid
+
+
+def identity_index(catalog: Catalog, table: Table) -> Index | None:
+    """The index that is the table's replica identity: the primary key's, or the one that ALTER TABLE said, while it is there."""
+    if table.replica_identity == "d":
+        return next((index for index in catalog.indexes_of(table) if index.primary), None)
+    if table.replica_identity == "i" and table.replica_index in table.indexes:
+        return catalog.index(table.replica_index)
+    return None

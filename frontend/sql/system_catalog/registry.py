@@ -1,0 +1,507 @@
+"""Virtual relations: pg_catalog, information_schema and sys, computed from the live catalog when they are read.
+
+    binder ──find("pg_catalog", "pg_class")──▶ VirtualRelation ──rows(context)──▶ tuples in column order
+
+Every relation that PostgreSQL 16 has exists here with PostgreSQL's OID and full column list (`facts.py`). What its rows are
+is said by a function registered with `@rows_of`; a relation without one is empty, because nothing that it could list exists
+in Boreal (foreign servers, large objects …).
+
+Most rows depend on nothing but the catalog, which is immutable: they are computed once a catalog and kept until another
+catalog is asked about (`from_catalog=True`). Such relations also answer equality look-ups (`lookup`) from an index that is
+built when a column is first looked up, so that the nested loops of psql and the drivers do not scan. A relation that is
+registered with `@rows_by_object` answers a look-up by a table's name or OID from that table alone, so the first query
+after DDL does not cost in proportion to the database.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Collection, Iterable, Sequence
+from functools import cache
+from importlib import import_module
+from itertools import chain
+from typing import Any
+
+from frontend.builtin import catalog_rows
+from frontend.evaluation.context import Context
+from frontend.evaluation.safepoints import FOR_ALL
+from frontend.sql.plan.virtual_relations import Reading
+from frontend.sql.system_catalog.visibility import RULES, Shown, shown_to
+from frontend.types.arrays import flatten
+from storage.catalog.objects import (
+    INFORMATION_SCHEMA_OID,
+    PG_CATALOG_OID,
+    SYS_SCHEMA_OID,
+    Catalog,
+    CatalogObject,
+    CompositeType,
+    Table,
+)
+from storage.catalog.objects import Sequence as SequenceRecord
+from storage.optimizations import ENABLED
+
+Row = tuple[Any, ...]
+RowsFunction = Callable[[Context], Iterable[Row]]
+BatchesFunction = Callable[[Context, Reading], Iterable[list[Row]]]
+Overlay = Callable[[Row, Context], Row]
+
+SYSTEM_SCHEMAS: dict[str, int] = {
+    "pg_catalog": PG_CATALOG_OID,
+    "information_schema": INFORMATION_SCHEMA_OID,
+    "sys": SYS_SCHEMA_OID,
+}
+"""The schemas that every database has and nobody can change, by name."""
+
+FIRST_SYS_RELATION_OID = 15000
+
+# Modules whose import registers rows, in the order of the chapters.
+_ROW_MODULES = (
+    "frontend.sql.system_catalog.builtin_objects",
+    "frontend.sql.system_catalog.relations",
+    "frontend.sql.system_catalog.initial_objects",
+    "frontend.sql.system_catalog.dependencies",
+    "frontend.sql.system_catalog.types",
+    "frontend.sql.system_catalog.roles",
+    "frontend.sql.system_catalog.policies",
+    "frontend.sql.system_catalog.publications",
+    "frontend.sql.system_catalog.views",
+    "frontend.sql.system_catalog.statistics",
+    "frontend.sql.system_catalog.sessions",
+    "frontend.sql.system_catalog.replication",
+    "frontend.sql.system_catalog.information_schema",
+    "frontend.sql.system_catalog.information_types",
+    "frontend.sql.system_catalog.information_routines",
+    "frontend.sql.system_catalog.sys_relations",
+)
+
+
+DATABASES_KEPT_MAX = 8
+"""Rows are kept for the catalogues of so many databases."""
+_OWN = 0
+"""In place of a database's OID: a catalogue that only one session has."""
+
+
+PARTIAL_LOOKUPS_MAX = 64
+"""After so many different look-ups in one catalog, computing all rows once is cheaper than going on."""
+
+
+class _Kept:
+    """What has been computed of a relation for one catalog and, where the rows depend on it, one search path.
+
+    Attributes:
+        rows: all rows; None until a statement needs them.
+        indexes: of `rows`, by column position (from 0) and value.
+        found: results of the look-ups that were answered without `rows`, by column position and value.
+    """
+
+    __slots__ = ("catalog", "found", "indexes", "rows", "search_path")
+
+    def __init__(self, catalog: Catalog, search_path: Sequence[str] | None) -> None:
+        self.catalog = catalog
+        self.search_path = search_path
+        self.rows: list[Row] | None = None
+        self.indexes: dict[int, dict[Any, list[Row]]] = {}
+        self.found: dict[tuple[int, Any], list[Row]] = {}
+
+
+class VirtualRelation:
+    """One system relation.
+
+    Attributes:
+        oid, schema, name: PostgreSQL's own, `schema_oid` included.
+        columns: (name, type OID, typmod); attribute numbers count from 1.
+        row_type: OID of its row type, 0 for relations of sys.
+        not_null: for each column, whether pg_attribute calls it not null.
+        conditioned, order, lookup_keys: see `frontend.sql.plan.virtual_relations`.
+    """
+
+    __slots__ = (
+        "_batches", "_from_catalog", "_kept", "_overlay", "_rows", "columns", "conditioned", "name", "not_null", "oid", "order", "row_type",
+        "schema", "schema_oid", "_by_search_path", "_rows_about", "lookup_keys",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        schema: str,
+        name: str,
+        oid: int,
+        row_type: int,
+        columns: Sequence[tuple[str, int, int]],
+        not_null: Sequence[bool],
+    ) -> None:
+        self.schema = schema
+        self.schema_oid = SYSTEM_SCHEMAS[schema]
+        self.name = name
+        self.oid = oid
+        self.row_type = row_type
+        self.columns = tuple(columns)
+        self.not_null = tuple(not_null)
+        self.conditioned: frozenset[int] = frozenset()
+        self.order = -1
+        self._rows: RowsFunction | None = None
+        self._batches: BatchesFunction | None = None
+        self._from_catalog = False
+        self._by_search_path = False
+        self._rows_about: ObjectRowsFunction | None = None
+        self.lookup_keys: frozenset[int] = frozenset()
+        self._overlay: Overlay | None = None
+        self._kept: dict[int, _Kept] = {}
+
+    def __repr__(self) -> str:
+        return f"<VirtualRelation {self.schema}.{self.name}>"
+
+    @property
+    def is_indexed(self) -> bool:
+        """Whether `lookup` costs less than all rows."""
+        return self._from_catalog and self._rows is not None
+
+    @property
+    def is_table(self) -> bool:
+        """Whether it is a table in PostgreSQL, and so has system columns; the others are views."""
+        return self.schema != "sys" and self.oid not in catalog_rows.system_view_oids()
+
+    @property
+    def description(self) -> str:
+        """What the relation is, from the docstring of its row function."""
+        function = self._rows or self._batches
+        return (inspect.getdoc(function) or "") if function is not None else ""
+
+    def rows(self, context: Context) -> Iterable[Row]:
+        """The rows as the session sees them now, one value a declared column. The list must not be changed."""
+        rows = self._all_rows(context)
+        shown = self._shown(context)
+        return rows if shown is None else [seen for row in rows if (seen := shown(row)) is not None]
+
+    def batches(self, context: Context, reading: Reading) -> Iterable[list[Row]]:
+        """Its rows, as far as a statement wants them."""
+        assert self._batches is not None
+        return self._batches(context, reading)
+
+    def _shown(self, context: Context) -> Shown | None:
+        if (self.schema, self.name) not in RULES:
+            return None
+        places = {name: place for place, (name, _, _) in enumerate(self.columns)}
+        return shown_to(self.schema, self.name, places, context)
+
+    def _all_rows(self, context: Context) -> Iterable[Row]:
+        function = self._rows
+        if self._batches is not None:
+            everything = Reading((), frozenset(range(len(self.columns))), False)
+            return chain.from_iterable(self._batches(context, everything))
+        if function is None:
+            return ()
+        if not self._from_catalog:
+            return function(context)
+        rows, overlay = self._kept_rows(self._current(context), context), self._overlay
+        return rows if overlay is None else [overlay(row, context) for row in rows]
+
+    def _current(self, context: Context) -> _Kept:
+        """Return what is kept for the session's catalog.
+
+        All sessions share it, and a statement may be interrupted anywhere, so only complete results are put in.
+        """
+        catalog, path = context.catalog, context.search_path if self._by_search_path else None
+        place = catalog.database_oid if catalog.version >= 0 else _OWN  # which does not displace that of all others
+        kept = self._kept.get(place)
+        if kept is None or kept.catalog is not catalog or kept.search_path != path:
+            kept = _Kept(catalog, path)
+            if place not in self._kept and len(self._kept) >= DATABASES_KEPT_MAX:
+                self._kept = {}
+            self._kept[place] = kept
+        return kept
+
+    def _kept_rows(self, kept: _Kept, context: Context) -> list[Row]:
+        assert self._rows is not None
+        if kept.rows is None:
+            kept.rows = list(self._rows(context))
+        return kept.rows
+
+    def _kept_lookup(self, position: int, value: Any, context: Context) -> list[Row]:
+        kept = self._current(context)
+        index = kept.indexes.get(position)
+        if index is not None:
+            return index.get(value, [])
+        if (position, value) in kept.found:
+            return kept.found[position, value]
+        if position in self.lookup_keys and len(kept.found) < PARTIAL_LOOKUPS_MAX and ENABLED.partial_catalogs:
+            assert self._rows_about is not None
+            rows = self._rows_about(context, _objects_for(context.catalog, value))
+            found = kept.found[position, value] = [row for row in rows if row[position] == value]
+            return found
+        index = {}
+        for row in self._kept_rows(kept, context):
+            index.setdefault(row[position], []).append(row)
+        kept.indexes[position] = index
+        return index.get(value, [])
+
+    def lookup(self, position: int, value: Any, context: Context) -> Iterable[Row]:
+        """The rows whose column at `position` (from 0) equals `value`; NULL equals nothing."""
+        if value is None:
+            return ()
+        if not self.is_indexed or isinstance(value, list):
+            return [row for row in self.rows(context) if row[position] == value]
+        found = self._kept_lookup(position, value, context)
+        if found and self._overlay is not None:
+            overlay = self._overlay
+            found = [overlay(row, context) for row in found]
+        shown = self._shown(context) if found else None
+        return found if shown is None else [seen for row in found if (seen := shown(row)) is not None]
+
+    def lookup_any(self, position: int, values: list[Any] | None, context: Context) -> Iterable[Row]:
+        """Return the rows whose column at `position` equals any element of an array, each row once."""
+        return [row for value in dict.fromkeys(flatten(values or [])) for row in self.lookup(position, value, context)]
+
+
+FOR_ALL.add(VirtualRelation._kept_rows, VirtualRelation._kept_lookup)
+
+Objects = Collection[CatalogObject | VirtualRelation]
+ObjectRowsFunction = Callable[[Context, Objects], Iterable[Row]]
+
+
+def _objects_for(catalog: Catalog, key: object) -> Objects:
+    """Return the objects that a name or an OID may refer to, and the indexes of the tables among them.
+
+    These are the relations and types of that name in any schema, or the object with that OID, or the
+    object whose row type, array type or pg_class entry has the OID.
+    """
+    found: list[CatalogObject | VirtualRelation | None]
+    if isinstance(key, str):
+        found = [find(schema, key) for schema in SYSTEM_SCHEMAS]
+        found += catalog.named(key)
+    elif key == 0:  # "no relation", as in the constraints of domains
+        found = [*catalog.types]
+    else:
+        assert isinstance(key, int)
+        item = catalog.objects.get(key) or catalog.user_type(key) or catalog.relation_of_type(key)
+        found = [find_by_oid(key), item]
+        if item is None:
+            found += [each for each in catalog.types if isinstance(each, CompositeType) and each.relation == key]
+    indexes = [index for each in found if isinstance(each, Table) for index in catalog.indexes_of(each)]
+    # An index may have the name of a table in another schema, and must not come twice.
+    return {id(each): each for each in (*found, *indexes) if each is not None}.values()
+
+
+def rows_by_object(
+    schema: str, *names: str, keys: Collection[str], by_search_path: bool = False, overlay: Overlay | None = None
+) -> Callable[[ObjectRowsFunction], ObjectRowsFunction]:
+    """Register a function that computes the rows about the objects it is given, so that a look-up need not compute all.
+
+    Args:
+        keys: columns that hold the name or the OID of the object that a row is about; see `_objects_for`.
+        by_search_path: the rows also depend on the search path, as the texts of expressions do.
+        overlay: see `rows_of`.
+    """
+
+    def register(function: ObjectRowsFunction) -> ObjectRowsFunction:
+        def all_rows(context: Context) -> Iterable[Row]:
+            return function(context, [*all_relations(), *context.catalog.objects.values()])
+
+        all_rows.__doc__ = function.__doc__
+        rows_of(schema, *names, overlay=overlay)(all_rows)
+        for name in names:
+            relation = _relations()[schema, name]
+            places = {column: place for place, (column, _, _) in enumerate(relation.columns)}
+            relation.lookup_keys = frozenset([places[column] for column in keys])
+            relation._rows_about, relation._by_search_path = function, by_search_path
+        return function
+
+    return register
+
+
+def rows_of(
+    schema: str, *names: str, from_catalog: bool = True, overlay: Overlay | None = None
+) -> Callable[[RowsFunction], RowsFunction]:
+    """Register the decorated function as what computes the rows of the named relations.
+
+    Args:
+        from_catalog: the rows are a function of `context.catalog` alone and may be kept for as long as it is the same.
+        overlay: puts into a kept row what changes without the catalog (row counts); must leave looked-up columns alone.
+    """
+
+    def register(function: RowsFunction) -> RowsFunction:
+        for name in names:
+            relation = _relations()[schema, name]
+            if relation._rows is not None:
+                raise ValueError(f"{schema}.{name} has two row functions")
+            relation._rows = function
+            relation._from_catalog = from_catalog
+            relation._overlay = overlay
+        return function
+
+    return register
+
+
+def batches_of(
+    schema: str, name: str, *, conditioned: Collection[str], order: str = ""
+) -> Callable[[BatchesFunction], BatchesFunction]:
+    """The same for a relation that is too long to be read whole.
+
+    Args:
+        conditioned: columns of which the function wants to know the conditions.
+        order: the column in whose order it gives the rows.
+    """
+
+    def register(function: BatchesFunction) -> BatchesFunction:
+        relation = _relations()[schema, name]
+        places = {column: place for place, (column, _, _) in enumerate(relation.columns)}
+        relation._batches = function
+        relation.conditioned = frozenset([places[column] for column in conditioned])
+        relation.order = places[order] if order else -1
+        return function
+
+    return register
+
+
+# Relations of Boreal's own: (name, type OID) of each column.
+_SYS_COLUMNS: dict[str, tuple[tuple[str, int], ...]] = {
+    "jobs": (
+        ("job_id", 25),
+        ("status", 25),
+        ("details", 25),
+        ("job_type", 25),
+        ("class_id", 26),
+        ("object_id", 26),
+        ("object_name", 25),
+        ("start_time", 1184),
+        ("update_time", 1184),
+    ),
+    "settings": (("name", 25), ("setting", 25), ("unit", 25), ("source", 25), ("context", 25)),
+    "storage": (
+        ("schema_name", 19),
+        ("table_name", 19),
+        ("table_id", 26),
+        ("storage_id", 20),
+        ("index_name", 19),
+        ("index_id", 23),
+        ("bytes", 20),
+    ),
+    "journal": (
+        ("position", 20),
+        ("lsn", 3220),
+        ("committed_at", 1184),
+        ("txid", 20),
+        ("node", 23),
+        ("username", 25),
+        ("application", 25),
+        ("metadata", 3802),
+        ("schema", 25),
+        ("table", 25),
+        ("operation", 25),
+        ("key", 3802),
+        ("before", 3802),
+        ("after", 3802),
+    ),
+    "conflicts": (
+        ("occurred_at", 1184),
+        ("kind", 25),
+        ("isolation", 25),
+        ("schema", 25),
+        ("table", 25),
+        ("key", 3802),
+        ("txid", 20),
+        ("node", 23),
+        ("username", 25),
+        ("application", 25),
+        ("winner_txid", 20),
+        ("winner_node", 23),
+        ("winner_username", 25),
+        ("winner_application", 25),
+    ),
+    "webhooks": (
+        ("name", 25),
+        ("url", 25),
+        ("tables", 25),
+        ("format", 25),
+        ("owner", 26),
+        ("confirmed_lsn", 3220),
+        ("failed_attempts", 23),
+        ("error", 25),
+    ),
+    "webhook_failures": (
+        ("webhook", 25),
+        ("message_id", 25),
+        ("failed_at", 1184),
+        ("attempts", 23),
+        ("error", 25),
+        ("is_due", 16),
+        ("body", 25),
+    ),
+}
+
+
+@cache
+def _relations() -> dict[tuple[str, str], VirtualRelation]:
+    found: dict[tuple[str, str], VirtualRelation] = {}
+    for schema, described in (
+        ("pg_catalog", catalog_rows.catalog_relations()),
+        ("information_schema", catalog_rows.information_schema_relations()),
+    ):
+        for name, fact in described.items():
+            columns = [(column.name, column.type, column.typmod) for column in fact.columns]
+            found[schema, name] = VirtualRelation(
+                schema, name, fact.oid, fact.row_type, columns, [column.not_null for column in fact.columns]
+            )
+    for place, (name, described_columns) in enumerate(_SYS_COLUMNS.items()):
+        columns = [(column, type_oid, -1) for column, type_oid in described_columns]
+        oid = FIRST_SYS_RELATION_OID + place
+        found["sys", name] = VirtualRelation("sys", name, oid, 0, columns, [False] * len(columns))
+    return found
+
+
+@cache
+def _loaded() -> dict[tuple[str, str], VirtualRelation]:
+    for module in _ROW_MODULES:
+        import_module(module)
+    return _relations()
+
+
+@cache
+def _by_oid() -> dict[int, VirtualRelation]:
+    return {relation.oid: relation for relation in _loaded().values()}
+
+
+def find(schema: str, name: str) -> VirtualRelation | None:
+    """The system relation of this schema and name, or None."""
+    return _loaded().get((schema, name)) if schema in SYSTEM_SCHEMAS else None
+
+
+def find_by_oid(oid: int) -> VirtualRelation | None:
+    """The system relation with this OID, or None."""
+    return _by_oid().get(oid)
+
+
+class SequenceRelation(VirtualRelation):
+    """A sequence as SELECT sees it: one row (last_value, log_cnt, is_called)."""
+
+    __slots__ = ("_sequence",)
+
+    def __init__(self, schema: str, sequence: SequenceRecord) -> None:
+        columns = (("last_value", 20, -1), ("log_cnt", 20, -1), ("is_called", 16, -1))
+        self.schema = schema
+        self.schema_oid = sequence.schema
+        self.name = sequence.name
+        self.oid = sequence.oid
+        self.row_type = 0
+        self.columns = columns
+        self.not_null = (True, True, True)
+        self._sequence = sequence
+        self.conditioned = frozenset()
+        self.order = -1
+        self._rows = self._position
+        self._batches = None
+        self._from_catalog = False
+        self.lookup_keys = frozenset()
+
+    def _position(self, context: Context) -> Iterable[Row]:
+        last, is_called = context.system.sequence_position(self._sequence)
+        yield (last, 0, is_called)
+
+
+def sequence_relation(schema: str, sequence: SequenceRecord) -> VirtualRelation:
+    """What FROM reads when it names a sequence."""
+    return SequenceRelation(schema, sequence)
+
+
+def all_relations() -> Iterable[VirtualRelation]:
+    """Every system relation."""
+    return _loaded().values()

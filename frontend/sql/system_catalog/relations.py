@@ -1,0 +1,676 @@
+"""pg_class, pg_attribute and what hangs on them: defaults, indexes, constraints, sequences, rules, namespaces, comments.
+
+System relations describe themselves, too: their rows come from PostgreSQL's facts, prepared once.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from functools import cache
+from typing import NamedTuple
+
+from frontend.builtin import catalog_rows
+from frontend.builtin.procs import operator_named
+from frontend.errors import SqlError
+from frontend.evaluation.context import Context
+from frontend.sql.system_catalog import registry
+from frontend.sql.system_catalog.object_ddl import acl_texts
+from frontend.sql.system_catalog.registry import Objects, Row, VirtualRelation, rows_by_object, rows_of
+from frontend.types.casts import is_binary_coercible, is_preferred
+from frontend.types.registry import LIKE_BUILT_IN, is_known_type
+from storage.catalog.objects import (
+    BOOTSTRAP_ROLE_OID,
+    SYS_SCHEMA_OID,
+    AnyView,
+    Catalog,
+    CatalogObject,
+    Column,
+    CompositeType,
+    Constraint,
+    Database,
+    Domain,
+    EnumType,
+    Extension,
+    Index,
+    KeyPart,
+    MaterializedView,
+    Publication,
+    Role,
+    Schema,
+    Table,
+    UserMultirange,
+    UserRange,
+    View,
+    is_temporary,
+)
+from storage.catalog.objects import Sequence as SequenceRecord
+from storage.catalog.type_oids import element_of, form_of, holds_labels
+
+CLASS_OID = 1259
+CONSTRAINT_OID = 2606
+NAMESPACE_OID = 2615
+AUTHID_OID = 1260
+DATABASE_CLASS_OID = 1262
+ATTRDEF_OID = 2604
+REWRITE_OID = 2618
+POLICY_OID = 3256
+PUBLICATION_OID = 6104
+PUBLICATION_REL_OID = 6106
+PUBLICATION_NAMESPACE_OID = 6237
+TYPE_OID = 1247
+INT4_ARRAY_OID = 1007
+EXTENSION_OID = 3079
+HEAP = 2
+ACCESS_METHODS = {"btree": 403, "hash": 405, "gist": 783, "gin": 2742}
+"""OIDs in pg_am."""
+FIRST_USER_OID = 16384
+OPERATOR_CLASS_OID = 2616
+OPERATOR_FAMILY_OID = 2753
+_GIN = ACCESS_METHODS["gin"]
+_TRIGRAM_CLASS = 15883
+"""OID of pg_trgm's operator class for GIN indexes."""
+_EXTENDED_CLASSES = 0x80000000
+"""Of those of btree_gin: so much more than that of the class that orders the same type."""
+
+# OIDs of things that have no record of their own: the upper half of the OID space, derived from their owner's OID.
+_DEFAULT_BASE = 0x80000000
+_RULE_BASE = 0xC0000000
+_COLUMNS_MAX = 1600
+
+
+def class_of(item: CatalogObject) -> int:
+    """OID of the system relation that lists objects of this kind."""
+    match item:
+        case Schema():
+            return NAMESPACE_OID
+        case Publication():
+            return PUBLICATION_OID
+        case EnumType() | Domain() | CompositeType() | UserRange() | UserMultirange():
+            return TYPE_OID
+        case Role():
+            return AUTHID_OID
+        case Extension():
+            return EXTENSION_OID
+        case Database():
+            return DATABASE_CLASS_OID
+    return CLASS_OID
+
+
+def default_oid(table_oid: int, number: int) -> int:
+    """pg_attrdef.oid of a column's default."""
+    return _DEFAULT_BASE + (table_oid * _COLUMNS_MAX + number) % 0x40000000
+
+
+def rule_oid(view_oid: int) -> int:
+    """pg_rewrite.oid of a view's _RETURN rule."""
+    return _RULE_BASE + view_oid % 0x3FFFFFFF
+
+
+class TypeLayout(NamedTuple):
+    """What pg_attribute repeats of a column's type."""
+
+    length: int
+    by_value: bool
+    alignment: str
+    storage: str
+    collation: int
+
+
+@cache
+def _layouts() -> dict[int, TypeLayout]:
+    return {
+        row[0]: TypeLayout(row[4], row[5], row[22], row[23], row[28]) for row in catalog_rows.builtin_rows("pg_type")
+    }
+
+
+_ROW_LAYOUT = TypeLayout(-1, False, "d", "x", 0)
+_LABEL_LAYOUT = TypeLayout(4, True, "i", "p", 0)
+
+
+def layout_of(type_oid: int) -> TypeLayout:
+    """The layout of a type's values; row types and their arrays are all alike."""
+    if holds_labels(type_oid):
+        return _LABEL_LAYOUT
+    if holds_labels(element_of(type_oid)):
+        return _layouts()[INT4_ARRAY_OID]
+    return _layouts().get(form_of(type_oid), _ROW_LAYOUT)
+
+
+def with_changed_acls(catalog: Catalog, kind: str, rows: Sequence[Row], place: int) -> Iterator[Row]:
+    """Rows about built-in objects, whose OID comes first, with the access lists (at `place`) that GRANT and REVOKE have changed."""
+    changed = {item.oid: acl_texts(catalog, item.acl) for item in catalog.database.builtin_acls if item.kind == kind}
+    for row in rows:
+        yield (*row[:place], changed[row[0]], *row[place + 1 :]) if row[0] in changed else row
+
+
+# ── pg_class ────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+_RELACL = 30
+_RELTUPLES = 10
+_RELPAGES = 9
+
+
+def _with_statistics(row: Row, context: Context) -> Row:
+    """pg_class with the row count of the last ANALYZE."""
+    if row[0] < FIRST_USER_OID or row[16] not in "rm":
+        return row
+    table = context.catalog.objects.get(row[0])
+    if not isinstance(table, Table):
+        return row
+    count = context.system.row_count(table)
+    if count < 0:
+        return row
+    pages = (context.system.relation_bytes(table.storage, 0) + 8191) // 8192
+    return (*row[:_RELPAGES], pages, float(count), *row[_RELTUPLES + 1 :])
+
+
+def _persistence(catalog: Catalog, item: Table | View | Index | SequenceRecord | CompositeType) -> str:
+    """p permanent, u unlogged, t temporary. Indexes are as their table is."""
+    if is_temporary(item.oid):
+        return "t"
+    if isinstance(item, Index):
+        item = catalog.table(item.table)
+    return "u" if not isinstance(item, View | Index | CompositeType) and item.unlogged else "p"
+
+
+def _class_row(
+    catalog: Catalog,
+    item: Table | View | Index | SequenceRecord | CompositeType,
+    *,
+    kind: str,
+    method: int,
+    storage: int,
+    row_type: int,
+    width: int,
+    checks: int = 0,
+    has_index: bool = False,
+    has_rules: bool = False,
+    has_triggers: bool = False,
+    options: dict[str, str] | None = None,
+    row_security: tuple[bool, bool] = (False, False),
+    replica_identity: str = "n",
+    populated: bool = True,
+) -> Row:
+    oid, acl = (item.relation, None) if isinstance(item, CompositeType) else (item.oid, item.acl)
+    return (
+        oid, item.name, item.schema, row_type, 0, item.owner, method, storage, 0,
+        1 if kind == "S" else 0, 1.0 if kind == "S" else 0.0 if kind in "vic" else -1.0, 0, 0, has_index, False, _persistence(catalog, item), kind, width, checks, has_rules,
+        has_triggers, False, *row_security, populated, replica_identity, False, 0, 0, 0, acl_texts(catalog, acl),
+        [f"{name}={value}" for name, value in options.items()] if options else None, None,
+    )  # fmt: skip
+
+
+@rows_by_object("pg_catalog", "pg_class", keys=("oid", "relname"), overlay=_with_statistics)
+def _pg_class(context: Context, objects: Objects) -> Iterator[Row]:
+    yield from with_changed_acls(context.catalog, "relation", catalog_rows.system_class_rows(), _RELACL)
+    for relation in objects:
+        if isinstance(relation, VirtualRelation) and relation.schema == "sys":
+            yield (
+                relation.oid, relation.name, SYS_SCHEMA_OID, 0, 0, BOOTSTRAP_ROLE_OID, 0, 0, 0, 0, 0.0, 0, 0, False, False,
+                "p", "v", len(relation.columns), 0, False, False, False, False, False, True, "n", False, 0, 0, 0,
+                ["postgres=arwdDxt/postgres", "=r/postgres"], None, None,
+            )  # fmt: skip
+    catalog = context.catalog
+    for item in objects:
+        match item:
+            case MaterializedView():
+                yield _class_row(
+                    catalog,
+                    item,
+                    kind="m",
+                    method=HEAP,
+                    storage=item.storage,
+                    row_type=item.type,
+                    width=len(item.columns),
+                    has_index=bool(item.indexes),
+                    has_rules=True,
+                    options=item.options,
+                    replica_identity=item.replica_identity,
+                    populated=item.populated,
+                )
+            case Table():
+                foreign = any(constraint.kind == "f" for constraint in item.constraints) or bool(item.referenced_by)
+                yield _class_row(
+                    catalog,
+                    item,
+                    kind="r",
+                    method=HEAP,
+                    storage=item.storage,
+                    row_type=item.type,
+                    width=len(item.columns),
+                    checks=sum(1 for constraint in item.constraints if constraint.kind == "c"),
+                    has_index=bool(item.indexes),
+                    has_triggers=foreign,
+                    options=item.options,
+                    row_security=(item.row_security, item.row_security_forced),
+                    replica_identity=item.replica_identity,
+                )
+            case View():
+                options = dict(item.options)
+                if item.check_option:
+                    options["check_option"] = item.check_option
+                yield _class_row(
+                    catalog,
+                    item,
+                    kind="v",
+                    method=0,
+                    storage=0,
+                    row_type=item.type,
+                    width=len(item.columns),
+                    has_rules=True,
+                    options=options,
+                )
+            case Index():
+                yield _class_row(
+                    catalog,
+                    item,
+                    kind="i",
+                    method=ACCESS_METHODS[item.method],
+                    storage=item.oid,
+                    row_type=0,
+                    width=len(item.key) + len(item.include),
+                    options=item.options,
+                )
+            case SequenceRecord():
+                yield _class_row(catalog, item, kind="S", method=0, storage=item.oid, row_type=0, width=3)
+            case CompositeType():
+                width = len(item.attributes)
+                yield _class_row(catalog, item, kind="c", method=0, storage=0, row_type=item.oid, width=width)
+
+
+# ── pg_attribute ────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def _attribute(
+    relation: int, name: str, type_oid: int, number: int, typmod: int = -1, *, not_null: bool = False,
+    has_default: bool = False, has_missing: bool = False, identity: str = "", generated: str = "", dropped: bool = False,
+    target: int = -1, collation: int | None = None, stored: str = "", compressed: str = "",
+    options: dict[str, str] | None = None, acl: list[str] | None = None,
+) -> Row:  # fmt: skip
+    layout = layout_of(type_oid)
+    return (
+        relation, name, 0 if dropped else type_oid, layout.length, number, -1, typmod, 1 if _is_array(type_oid) else 0,
+        layout.by_value, layout.alignment, stored or layout.storage, compressed, not_null, has_default, has_missing, identity, generated,
+        dropped, True, 0, target, layout.collation if collation is None else collation, acl,
+        [f"{option}={value}" for option, value in options.items()] if options else None, None, None,
+    )  # fmt: skip
+
+
+@cache
+def _array_types() -> frozenset[int]:
+    return frozenset(row[0] for row in catalog_rows.builtin_rows("pg_type") if row[7] == "A" and row[4] == -1)
+
+
+def _is_array(type_oid: int) -> bool:
+    return element_of(type_oid) != 0 or (type_oid in _array_types() and type_oid not in (22, 30))
+
+
+# (name, type, number) of the system columns, in pg_attribute's order.
+_SYSTEM_ATTRIBUTES = (
+    ("tableoid", 26, -6),
+    ("cmax", 29, -5),
+    ("xmax", 28, -4),
+    ("cmin", 29, -3),
+    ("xmin", 28, -2),
+    ("ctid", 27, -1),
+)
+
+
+def _system_attributes(relation: int) -> Iterator[Row]:
+    for name, type_oid, number in _SYSTEM_ATTRIBUTES:
+        yield _attribute(relation, name, type_oid, number, not_null=True, target=0)
+
+
+@cache
+def _system_relation_attributes(relation: VirtualRelation) -> list[Row]:
+    rows = list(_system_attributes(relation.oid)) if relation.is_table else []
+    for number, (name, type_oid, typmod) in enumerate(relation.columns, 1):
+        rows.append(_attribute(relation.oid, name, type_oid, number, typmod, not_null=relation.not_null[number - 1]))
+    return rows
+
+
+def _columns(catalog: Catalog, relation: int, columns: Sequence[Column]) -> Iterator[Row]:
+    for column in columns:
+        yield _attribute(
+            relation,
+            column.name,
+            column.type,
+            column.number,
+            column.typmod,
+            not_null=column.not_null,
+            has_default=column.default is not None,
+            has_missing=column.missing is not None and not column.dropped,
+            identity=column.identity,
+            generated="s" if column.generated else "",
+            dropped=column.dropped,
+            target=0 if column.dropped else column.statistics_target,
+            collation=column.collation,
+            stored=column.stored,
+            compressed=column.compressed,
+            options=column.options,
+            acl=acl_texts(catalog, column.acl),
+        )
+
+
+def key_column_name(table: Table, part: KeyPart, used: Sequence[str]) -> str:
+    """The name of an index's attribute: its column's, or expr, expr1 … for expressions."""
+    if part.number:
+        return table.columns[part.number - 1].name
+    text = part.expression or ""
+    head = text.split("(", 1)[0]
+    base = head if head.isidentifier() and "(" in text else "expr"
+    name, suffix = base, 0
+    while name in used:
+        suffix += 1
+        name = f"{base}{suffix}"
+    return name
+
+
+@rows_by_object("pg_catalog", "pg_attribute", keys=("attrelid",))
+def _pg_attribute(context: Context, objects: Objects) -> Iterator[Row]:
+    catalog = context.catalog
+    for item in objects:
+        match item:
+            case VirtualRelation():
+                yield from _system_relation_attributes(item)
+            case Table():
+                yield from _system_attributes(item.oid)
+                yield from _columns(catalog, item.oid, item.columns)
+            case View():
+                yield from _columns(catalog, item.oid, item.columns)
+            case CompositeType():
+                yield from _columns(catalog, item.relation, item.attributes)
+            case Index():
+                table = catalog.table(item.table)
+                used: list[str] = []
+                for number, part in enumerate(item.key, 1):
+                    name = key_column_name(table, part, used)
+                    used.append(name)
+                    yield _attribute(item.oid, name, part.type, number, part.typmod)
+                for number, included in enumerate(item.include, len(item.key) + 1):
+                    column = table.columns[included - 1]
+                    yield _attribute(item.oid, column.name, column.type, number, column.typmod)
+            case SequenceRecord():
+                yield from _system_attributes(item.oid)
+                yield _attribute(item.oid, "last_value", 20, 1, not_null=True)
+                yield _attribute(item.oid, "log_cnt", 20, 2, not_null=True)
+                yield _attribute(item.oid, "is_called", 16, 3, not_null=True)
+
+
+@rows_by_object("pg_catalog", "pg_attrdef", keys=("adrelid",))
+def _pg_attrdef(context: Context, objects: Objects) -> Iterator[Row]:
+    for item in objects:
+        if isinstance(item, Table | View):
+            for column in item.columns:
+                if column.default is not None and not column.dropped:
+                    yield (default_oid(item.oid, column.number), item.oid, column.number, column.default)
+
+
+# ── pg_index, pg_constraint ─────────────────────────────────────────────────────────────────────────────────────────
+
+
+@cache
+def _operator_classes(method: str) -> tuple[dict[int, int], dict[str, int]]:
+    """OIDs of the default ones by type, and of all by name."""
+    by_type: dict[int, int] = {}
+    by_name: dict[str, int] = {}
+    for row in catalog_rows.builtin_rows("pg_opclass"):
+        if row[1] == ACCESS_METHODS[method]:
+            by_name[row[2]] = row[0]
+            if row[7]:
+                by_type[row[6]] = row[0]
+    return by_type, by_name
+
+
+@cache
+def default_operator_class(type_oid: int, method: str = "btree") -> int:
+    """The operator class of a type's values in an index of this kind (GetDefaultOpClass), 0 where it has none."""
+    by_type, _ = _operator_classes(method)
+    form = form_of(type_oid)
+    form = LIKE_BUILT_IN.get(form, form)
+    if not holds_labels(type_oid) and is_known_type(form):
+        type_oid = form
+    if type_oid in by_type:
+        return by_type[type_oid]
+    fitting = [each for each in by_type if is_binary_coercible(type_oid, each)]
+    return by_type[max(fitting, key=is_preferred)] if fitting else 0
+
+
+def operator_class_name(type_oid: int) -> str:
+    """Of the class that orders a type's values."""
+    wanted = default_operator_class(type_oid)
+    return next(name for name, oid in _operator_classes("btree")[1].items() if oid == wanted)
+
+
+def operator_class_oid(part: KeyPart, method: str = "btree") -> int:
+    """The operator class of a key column."""
+    if part.operator_class:
+        return _operator_classes(method)[1].get(part.operator_class, _TRIGRAM_CLASS)
+    return default_operator_class(part.type, method) or _EXTENDED_CLASSES + default_operator_class(part.type)
+
+
+def extension_operator_classes(catalog: Catalog) -> Iterator[tuple[Extension, Row]]:
+    """Rows of pg_opclass for what extensions bring. Each class is alone in its family, which has its name and OID."""
+    extension = catalog.extensions.get("pg_trgm")
+    if extension is not None:
+        place = extension.schema, extension.owner
+        yield extension, (_TRIGRAM_CLASS, _GIN, "gin_trgm_ops", *place, _TRIGRAM_CLASS, 25, False, 23)
+    extension = catalog.extensions.get("btree_gin")
+    if extension is not None:
+        place = extension.schema, extension.owner
+        for row in catalog_rows.builtin_rows("pg_opclass"):
+            if row[1] == ACCESS_METHODS["btree"] and row[7] and not default_operator_class(row[6], "gin"):
+                oid = _EXTENDED_CLASSES + row[0]
+                yield extension, (oid, _GIN, row[2], *place, oid, row[6], True, 0)
+
+
+@rows_of("pg_catalog", "pg_opclass")
+def _pg_opclass(context: Context) -> Iterator[Row]:
+    yield from catalog_rows.builtin_rows("pg_opclass")
+    for _, row in extension_operator_classes(context.catalog):
+        yield row
+
+
+@rows_of("pg_catalog", "pg_opfamily")
+def _pg_opfamily(context: Context) -> Iterator[Row]:
+    yield from catalog_rows.builtin_rows("pg_opfamily")
+    for _, row in extension_operator_classes(context.catalog):
+        yield row[:5]
+
+
+@rows_by_object("pg_catalog", "pg_index", keys=("indexrelid", "indrelid"))
+def _pg_index(context: Context, objects: Objects) -> Iterator[Row]:
+    catalog = context.catalog
+    for item in objects:
+        if not isinstance(item, Index):
+            continue
+        table = catalog.table(item.table)
+        constraint = next((each for each in table.constraints if each.oid == item.constraint), None)
+        texts = [part.expression for part in item.key if part.expression is not None]
+        collations = [
+            part.collation
+            or (table.columns[part.number - 1].collation if part.number else layout_of(part.type).collation)
+            for part in item.key
+        ]
+        yield (
+            item.oid,
+            item.table,
+            len(item.key) + len(item.include),
+            len(item.key),
+            item.unique,
+            item.nulls_not_distinct,
+            item.primary,
+            False,
+            constraint is None or not constraint.deferrable,
+            table.clustered_on == item.oid,
+            item.valid,
+            False,
+            item.is_kept,
+            True,
+            table.replica_index == item.oid,
+            [*(part.number for part in item.key), *item.include],
+            collations,
+            [operator_class_oid(part, item.method) for part in item.key],
+            [(1 if part.descending else 0) | (2 if part.nulls_first else 0) for part in item.key],
+            ", ".join(texts) if texts else None,
+            item.predicate,
+        )
+
+
+def _equality(left: int, right: int) -> int:
+    text = (25, 1043)
+    left = 25 if left in text else left
+    right = 25 if right in text else right
+    operator = operator_named("=", left, right) or operator_named("=", left, left)
+    if operator is None and _is_array(left):
+        operator = operator_named("=", 2277, 2277)
+    return 0 if operator is None else operator.oid
+
+
+@rows_by_object("pg_catalog", "pg_constraint", keys=("conrelid",))
+def _pg_constraint(context: Context, objects: Objects) -> Iterator[Row]:
+    catalog = context.catalog
+    for item in objects:
+        if isinstance(item, Table | Domain):
+            for constraint in item.constraints:
+                yield _constraint_row(catalog, item, constraint)
+
+
+def _constraint_row(catalog: Catalog, table: Table | Domain, constraint: Constraint) -> Row:
+    is_foreign = constraint.kind == "f"
+    keys: list[int] | None = list(constraint.columns)
+    primary_foreign = primary = foreign = None
+    if is_foreign:
+        assert isinstance(table, Table)
+        target = catalog.table(constraint.foreign_table)
+        pairs = [
+            (target.columns[referenced - 1].type, table.columns[number - 1].type)
+            for referenced, number in zip(constraint.foreign_columns, constraint.columns, strict=True)
+        ]
+        primary_foreign = [_equality(left, right) for left, right in pairs]
+        primary = [_equality(left, left) for left, _ in pairs]
+        foreign = [_equality(right, right) for _, right in pairs]
+    return (
+        constraint.oid,
+        constraint.name,
+        table.schema,
+        constraint.kind,
+        constraint.deferrable,
+        constraint.initially_deferred,
+        constraint.validated,
+        table.oid if isinstance(table, Table) else 0,
+        table.oid if isinstance(table, Domain) else 0,
+        constraint.index,
+        0,
+        constraint.foreign_table,
+        constraint.on_update if is_foreign else " ",
+        constraint.on_delete if is_foreign else " ",
+        ("f" if constraint.match_full else "s") if is_foreign else " ",
+        True,
+        0,
+        constraint.no_inherit or constraint.kind in "puf",
+        keys or None,
+        list(constraint.foreign_columns) if is_foreign else None,
+        primary_foreign,
+        primary,
+        foreign,
+        list(constraint.on_delete_columns) or None,
+        None,
+        constraint.expression,
+    )
+
+
+# ── sequences, rules, namespaces, comments ──────────────────────────────────────────────────────────────────────────
+
+
+@rows_of("pg_catalog", "pg_sequence")
+def _pg_sequence(context: Context) -> Iterator[Row]:
+    for item in context.catalog.objects.values():
+        if isinstance(item, SequenceRecord):
+            yield (
+                item.oid,
+                item.type,
+                item.start,
+                item.increment,
+                item.maximum,
+                item.minimum,
+                item.cache,
+                item.cycle,
+            )
+
+
+_TOKEN_ESCAPES = re.compile(r'[ \n\t(){}\\]|^[<"0-9]|^[+-](?=[0-9.])')
+"""Characters that have a backslash before them in a name inside a node tree."""
+
+
+def _query_tree(context: Context, view: AnyView) -> str:
+    """Return a view's pg_rewrite.ev_action: a node tree with only the target list, with each column's origin."""
+    from frontend.sql.binder.queries import bind_query
+    from frontend.sql.binder.statement import StatementBinding
+    from frontend.sql.deparse.stored_text import parse_view
+
+    binding = StatementBinding(context.catalog, (), registry, context)
+    binding.row_security = False
+    try:
+        with binding.inside_view(view.name):
+            targets = bind_query(binding, parse_view(view.query), None).finish().columns
+    except SqlError:
+        return "<>"  # a view that cannot be read, such as a circular one, must not make pg_rewrite unreadable
+    entries = []
+    for column, target in zip(view.columns, targets, strict=True):
+        name = _TOKEN_ESCAPES.sub(r"\\\g<0>", column.name)
+        entries.append(
+            f"{{TARGETENTRY :resno {column.number} :resname {name} :resorigtbl {target.table} "
+            f":resorigcol {target.attribute} :resjunk false}}"
+        )
+    listed = f"({' '.join(entries)})" if entries else "<>"
+    return f"({{QUERY :commandType 1 :targetList {listed} :override 0}})"
+
+
+@rows_by_object("pg_catalog", "pg_rewrite", keys=("ev_class",))
+def _pg_rewrite(context: Context, objects: Objects) -> Iterator[Row]:
+    for item in objects:
+        if isinstance(item, AnyView):
+            yield (rule_oid(item.oid), "_RETURN", item.oid, "1", "O", True, "<>", _query_tree(context, item))
+
+
+@rows_of("pg_catalog", "pg_namespace")
+def _pg_namespace(context: Context) -> Iterator[Row]:
+    usage = ["postgres=UC/postgres", "=U/postgres"]
+    system = [(oid, name, BOOTSTRAP_ROLE_OID, usage) for name, oid in registry.SYSTEM_SCHEMAS.items()]
+    yield from with_changed_acls(context.catalog, "schema", system, 3)
+    for item in context.catalog.objects.values():
+        if isinstance(item, Schema):
+            yield (item.oid, item.name, item.owner, acl_texts(context.catalog, item.acl))
+
+
+@rows_of("pg_catalog", "pg_description")
+def _pg_description(context: Context) -> Iterator[Row]:
+    for item in context.catalog.objects.values():
+        if isinstance(item, Role | Database):
+            continue
+        if item.comment is not None:
+            yield (item.oid, class_of(item), 0, item.comment)
+        if isinstance(item, Table | View | CompositeType):
+            columns, oid = (
+                (item.attributes, item.relation) if isinstance(item, CompositeType) else (item.columns, item.oid)
+            )
+            for column in columns:
+                if column.comment is not None and not column.dropped:
+                    yield (oid, CLASS_OID, column.number, column.comment)
+        if isinstance(item, Table | Domain):
+            for constraint in item.constraints:
+                if constraint.comment is not None:
+                    yield (constraint.oid, CONSTRAINT_OID, 0, constraint.comment)
+        if isinstance(item, Table):
+            for policy in item.policies:
+                if policy.comment is not None:
+                    yield (policy.oid, POLICY_OID, 0, policy.comment)
+
+
+@rows_of("pg_catalog", "pg_shdescription")
+def _pg_shdescription(context: Context) -> Iterator[Row]:
+    for item in context.catalog.objects.values():
+        if isinstance(item, Role | Database) and item.comment is not None:
+            yield (item.oid, class_of(item), item.comment)

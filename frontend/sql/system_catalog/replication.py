@@ -1,0 +1,48 @@
+"""Replication slots, and the connections that stream from them: pg_replication_slots and its statistics."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from frontend.evaluation.context import Context
+from frontend.sql.system_catalog.registry import Row, rows_of
+from frontend.types.datetime import Interval
+from frontend.types.network import peer_address
+from storage.catalog.objects import READ_ALL_STATS_ROLE_OID
+
+
+@rows_of("pg_catalog", "pg_replication_slots", from_catalog=False)
+def _pg_replication_slots(context: Context) -> Iterator[Row]:
+    """Every node knows all slots; `active_pid` may belong to another node's session."""
+    for slot in context.system.replication_slots():
+        database = context.authority.objects.get(slot.database)
+        yield (
+            slot.name, slot.plugin, "logical", slot.database, None if database is None else database.name, slot.is_temporary,
+            slot.active_pid is not None, slot.active_pid, None, None, slot.restart_lsn, slot.confirmed_lsn, slot.status,
+            slot.safe_bytes, False, slot.status == "lost",
+        )  # fmt: skip
+
+
+@rows_of("pg_catalog", "pg_stat_replication_slots", from_catalog=False)
+def _pg_stat_replication_slots(context: Context) -> Iterator[Row]:
+    """What this node has sent since it was started. Nothing is spilled to disk, and no transaction streamed before it has committed."""
+    for slot in context.system.replication_slots():
+        yield (slot.name, 0, 0, 0, 0, 0, 0, slot.transaction_count, slot.byte_count, None)
+
+
+@rows_of("pg_catalog", "pg_stat_replication", from_catalog=False)
+def _pg_stat_replication(context: Context) -> Iterator[Row]:
+    """The replication connections and HTTP change streams of this node."""
+    sees_all = context.principal.has_rights_of(READ_ALL_STATS_ROLE_OID)
+    for sender in (*context.system.senders(), *context.system.http_streams()):
+        session = sender.session
+        role = context.authority.objects.get(session.role)
+        who = (session.process_id, session.role, None if role is None else role.name, session.application_name)
+        if not sees_all:
+            yield (*who, *[None] * 16)
+            continue
+        lags = [None if lag is None else Interval(0, 0, lag) for lag in sender.lags]
+        yield (
+            *who, peer_address(session.client_address), None, session.client_port, session.backend_start, None, sender.state,
+            *sender.lsns, *lags, 0, "async", sender.reply_time,
+        )  # fmt: skip

@@ -1,0 +1,180 @@
+"""What only a running session knows: settings, activity, prepared statements, cursors, time zones, key words."""
+
+from __future__ import annotations
+
+import datetime
+import zoneinfo
+from collections.abc import Iterator
+from decimal import Decimal
+
+from cryptography import x509
+
+from frontend.evaluation.context import Context
+from frontend.evaluation.system_information import SessionRow
+from frontend.sql.system_catalog.registry import Row, rows_of
+from frontend.types.datetime import Interval
+from frontend.types.network import peer_address
+from frontend.types.zones import abbreviations, zone_of_abbreviation
+from storage.catalog.objects import READ_ALL_STATS_ROLE_OID
+
+POSTGRES_EPOCH_US = 946_684_800_000_000
+
+
+@rows_of("pg_catalog", "pg_settings", from_catalog=False)
+def _pg_settings(context: Context) -> Iterator[Row]:
+    for setting in context.system.settings():
+        yield (
+            setting.name, setting.setting, setting.unit, setting.category, setting.short_description, None, setting.context,
+            setting.kind, setting.source, setting.minimum, setting.maximum, setting.allowed, setting.boot_value,
+            setting.reset_value, None, None, False,
+        )  # fmt: skip
+
+
+@rows_of("pg_catalog", "pg_hba_file_rules", from_catalog=False)
+def _pg_hba_file_rules(context: Context) -> Iterator[Row]:
+    return iter(context.system.access_rules())
+
+
+@rows_of("pg_catalog", "pg_ident_file_mappings", from_catalog=False)
+def _pg_ident_file_mappings(context: Context) -> Iterator[Row]:
+    return iter(context.system.name_mappings())
+
+
+@rows_of("pg_catalog", "pg_stat_activity", from_catalog=False)
+def _pg_stat_activity(context: Context) -> Iterator[Row]:
+    """Everybody sees who is there."""
+    for session in (*context.system.sessions(), *[stream.session for stream in context.system.http_streams()]):
+        role = context.authority.objects.get(session.role)
+        database = context.authority.objects.get(session.database)
+        who = (
+            session.database, None if database is None else database.name, session.process_id, None, session.role, None if role is None else role.name,
+            session.application_name,
+        )  # fmt: skip
+        if not _sees(context, session):
+            yield (*who, *[None] * 13, "<insufficient privilege>", None)
+            continue
+        wait: tuple[str | None, str | None] = (None, None)
+        if session.state != "active":
+            wait = ("Client", "ClientRead")
+        elif session.lock_awaited:
+            wait = ("Lock", session.lock_awaited)
+        elif session.awaits_worker:
+            wait = ("IPC", "ForkedWorker")
+        backend = "walsender" if session.is_sender else "client backend"
+        yield (
+            *who, peer_address(session.client_address), None, session.client_port, session.backend_start,
+            session.transaction_start, session.query_start, session.state_change, *wait, session.state, None, None, None,
+            session.query, backend,
+        )  # fmt: skip
+
+
+@rows_of("pg_catalog", "pg_stat_ssl", from_catalog=False)
+def _pg_stat_ssl(context: Context) -> Iterator[Row]:
+    for session in context.system.sessions():
+        seen = _sees(context, session)
+        version, cipher, bits = session.tls if seen else (None, None, None)
+        certificate = (
+            _certificate(session.certificate) if seen and session.certificate is not None else (None, None, None)
+        )
+        yield (session.process_id, version is not None if seen else None, version, cipher, bits, *certificate)
+
+
+@rows_of("pg_catalog", "pg_stat_gssapi", from_catalog=False)
+def _pg_stat_gssapi(context: Context) -> Iterator[Row]:
+    for session in context.system.sessions():
+        if _sees(context, session):
+            yield (session.process_id, False, None, False, False)
+
+
+def _certificate(encoded: bytes) -> tuple[str, Decimal, str]:
+    """Whom it names, its number, and who has signed it."""
+    certificate = x509.load_der_x509_certificate(encoded)
+    subject, issuer = (
+        "".join(f"/{part.rfc4514_string()}" for part in name)  # about as OpenSSL writes names
+        for name in (certificate.subject, certificate.issuer)
+    )
+    return subject, Decimal(certificate.serial_number), issuer
+
+
+def _sees(context: Context, session: SessionRow) -> bool:
+    return sees_session_of(context, session.role)
+
+
+def sees_session_of(context: Context, role: int) -> bool:
+    """What a session does is seen by those with its role's rights or pg_read_all_stats'."""
+    principal = context.principal
+    return principal.has_rights_of(READ_ALL_STATS_ROLE_OID) or principal.has_rights_of(role)
+
+
+@rows_of("pg_catalog", "pg_stat_progress_create_index", from_catalog=False)
+def _pg_stat_progress_create_index(context: Context) -> Iterator[Row]:
+    """Of indexes that are built beside writers, at whatever node."""
+    for job in context.system.jobs():
+        if job.status not in ("submitted", "processing"):
+            continue
+        database = context.authority.objects.get(job.database)
+        where = job.process_id, job.database, None if database is None else database.name
+        if not sees_session_of(context, job.role):
+            yield (*where, *[None] * 13)
+            continue
+        phase = "initializing" if job.status == "submitted" else "building index: scanning table"
+        yield (*where, job.table, job.index_oid, job.command, phase, 0, 0, 0, 0, 0, job.rows_total, job.rows_done, 0, 0)
+
+
+@rows_of("pg_catalog", "pg_locks", from_catalog=False)
+def _pg_locks(context: Context) -> Iterator[Row]:
+    """Advisory locks are those of the whole cluster, all others this node's."""
+    for lock in context.system.locks():
+        waits_since = None if lock.waits_since is None else lock.waits_since - POSTGRES_EPOCH_US
+        yield (
+            lock.locktype, lock.database, lock.relation, None, None, None, lock.transactionid, lock.classid, lock.objid, lock.objsubid,
+            f"{lock.process_id}/0", lock.process_id, lock.mode, lock.granted, False, waits_since,
+        )  # fmt: skip
+
+
+@rows_of("pg_catalog", "pg_prepared_statements", from_catalog=False)
+def _pg_prepared_statements(context: Context) -> Iterator[Row]:
+    for statement in context.system.prepared_statements():
+        yield (
+            statement.name,
+            statement.statement,
+            statement.prepare_time,
+            statement.parameter_types,
+            statement.result_types,
+            statement.from_sql,
+            0,
+            0,
+        )
+
+
+@rows_of("pg_catalog", "pg_cursors", from_catalog=False)
+def _pg_cursors(context: Context) -> Iterator[Row]:
+    yield from context.system.cursors()
+
+
+def _now(context: Context) -> datetime.datetime:
+    return datetime.datetime.fromtimestamp(
+        (context.transaction_timestamp + POSTGRES_EPOCH_US) / 1_000_000, datetime.UTC
+    )
+
+
+@rows_of("pg_catalog", "pg_timezone_names", from_catalog=False)
+def _pg_timezone_names(context: Context) -> Iterator[Row]:
+    now = _now(context)
+    for name in sorted(zoneinfo.available_timezones()):
+        local = now.astimezone(zoneinfo.ZoneInfo(name))
+        offset = local.utcoffset() or datetime.timedelta()
+        microseconds = (offset.days * 86_400 + offset.seconds) * 1_000_000
+        yield (name, local.tzname(), Interval(0, 0, microseconds), bool(local.dst()))
+
+
+@rows_of("pg_catalog", "pg_timezone_abbrevs", from_catalog=False)
+def _pg_timezone_abbrevs(context: Context) -> Iterator[Row]:
+    for name, entry in sorted(abbreviations().items()):
+        zone = zone_of_abbreviation(name)
+        if zone is not None:
+            offset = zone.offset_at(context.transaction_timestamp)
+            is_daylight = entry.is_daylight
+            if entry.zone is not None:
+                is_daylight = bool(_now(context).astimezone(zoneinfo.ZoneInfo(entry.zone)).dst())
+            yield (name.upper(), Interval(0, 0, offset * 1_000_000), is_daylight)

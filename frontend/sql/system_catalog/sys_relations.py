@@ -1,0 +1,118 @@
+"""Boreal's own schema `sys`: what PostgreSQL has no relation for."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from frontend.evaluation.context import Context
+from frontend.evaluation.system_information import JournalColumn, JournalRange
+from frontend.sql.plan.virtual_relations import Condition, Reading
+from frontend.sql.system_catalog.object_ddl import schema_name
+from frontend.sql.system_catalog.registry import Row, batches_of, rows_of
+from frontend.sql.system_catalog.relations import CLASS_OID
+from frontend.sql.system_catalog.sessions import sees_session_of
+from frontend.types.datetime import UNIX_EPOCH_MICROSECONDS
+from storage.catalog.objects import Table
+
+
+@rows_of("sys", "settings", from_catalog=False)
+def _settings(context: Context) -> Iterator[Row]:
+    """The parameters of this session, as in pg_settings."""
+    for setting in context.system.settings():
+        yield (setting.name, setting.setting, setting.unit, setting.source, setting.context)
+
+
+@rows_of("sys", "jobs", from_catalog=False)
+def _jobs(context: Context) -> Iterator[Row]:
+    """Indexes that are built beside writers, by CREATE INDEX CONCURRENTLY and ASYNC, and what has become of them in the last half hour. What others have
+    asked for is shown without details."""
+    for job in context.system.jobs():
+        if job.database != context.catalog.database_oid:
+            continue
+        about: Row = (None, "INDEX_BUILD", None, None, None)
+        if sees_session_of(context, job.role):
+            details = job.details or f"{job.rows_done} of {job.rows_total} rows"
+            about = (details, "INDEX_BUILD", CLASS_OID, job.index_oid, job.index_name)
+        yield (job.job_id, job.status, *about, job.started_at, job.updated_at)
+
+
+@rows_of("sys", "storage", from_catalog=False)
+def _storage(context: Context) -> Iterator[Row]:
+    """Which storage id and index id hold what, and about how many bytes."""
+    catalog = context.catalog
+    for item in catalog.objects.values():
+        if isinstance(item, Table):
+            schema = schema_name(catalog, item)
+            size = context.system.relation_bytes(item.storage, 0)
+            yield (schema, item.name, item.oid, item.storage, None, 0, size)
+            for index in catalog.indexes_of(item):
+                if not index.holds_rows:
+                    size = context.system.relation_bytes(item.storage, index.index_id)
+                    yield (schema, item.name, item.oid, item.storage, index.name, index.index_id, size)
+
+
+_EVERYTHING = 0, 2**64
+_NOTHING = 1, 0
+_RANGES = (JournalColumn.POSITION, JournalColumn.LSN, JournalColumn.COMMITTED_AT)
+_NAMES = (JournalColumn.SCHEMA, JournalColumn.TABLE)
+
+
+@batches_of("sys", "journal", conditioned=("position", "lsn", "committed_at", "schema", "table"), order="position")
+def _journal(context: Context, reading: Reading) -> Iterable[list[Row]]:
+    """Every change of a row, in the order of their transactions: who changed what, and when. See [history.md](../history.md)."""
+    ranges = dict.fromkeys(_RANGES, _EVERYTHING)
+    names: dict[JournalColumn, frozenset[str] | None] = dict.fromkeys(_NAMES)
+    for condition in reading.conditions:
+        column = JournalColumn(condition.position)
+        if column in ranges:
+            low, high = _range_of(condition)
+            ranges[column] = max(ranges[column][0], low), min(ranges[column][1], high)
+        else:
+            wanted = frozenset(condition.values or ())
+            before = names[column]
+            names[column] = wanted if before is None else wanted & before
+    low, high = ranges[JournalColumn.COMMITTED_AT]
+    times = low - UNIX_EPOCH_MICROSECONDS, high - UNIX_EPOCH_MICROSECONDS
+    wanted_range = JournalRange(
+        ranges[JournalColumn.POSITION],
+        ranges[JournalColumn.LSN],
+        times,
+        names[JournalColumn.SCHEMA],
+        names[JournalColumn.TABLE],
+    )
+    return context.system.changes(wanted_range, reading.columns, is_reversed=reading.is_reversed)
+
+
+@batches_of("sys", "conflicts", conditioned=("occurred_at",))
+def _conflicts(context: Context, reading: Reading) -> Iterable[list[Row]]:
+    """The latest transactions of this node that were refused because another one had changed the same row, or the schema, and which one that
+    was. See [history.md](../history.md)."""
+    return context.system.conflicts()
+
+
+def _range_of(condition: Condition) -> tuple[int, int]:
+    """The least and the greatest value that may meet a condition; nothing meets one with NULL."""
+    values = [value for value in condition.values or () if value is not None]
+    if not values:
+        return _NOTHING
+    low, high = _EVERYTHING
+    operator = condition.operator
+    if operator == "in":
+        return min(values), max(values)
+    if operator in (">", ">="):
+        low = values[0] + (operator == ">")
+    else:
+        high = values[0] - (operator == "<")
+    return low, high
+
+
+@rows_of("sys", "webhooks", from_catalog=False)
+def _webhooks(context: Context) -> Iterator[Row]:
+    """Where the node sends changes by itself, how far the receivers are, and what is wrong. For superusers only: addresses may have secrets in them."""
+    return iter(context.system.webhooks() if context.principal.is_superuser else ())
+
+
+@rows_of("sys", "webhook_failures", from_catalog=False)
+def _webhook_failures(context: Context) -> Iterator[Row]:
+    """Messages that no attempt could deliver. `sys.resend_webhook_failures` has them sent again; they are removed when that has succeeded."""
+    return iter(context.system.webhook_failures() if context.principal.is_superuser else ())

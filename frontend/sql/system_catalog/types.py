@@ -1,0 +1,135 @@
+"""pg_type and pg_enum: PostgreSQL's types, those that users made, the row types of tables and views; and the arrays over them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import cache
+
+from frontend.builtin import catalog_rows
+from frontend.builtin.procs import procs_by_name
+from frontend.evaluation.context import Context
+from frontend.sql.system_catalog.object_ddl import acl_texts
+from frontend.sql.system_catalog.registry import Objects, Row, rows_by_object, rows_of
+from frontend.types.registry import LIKE_BUILT_IN
+from storage.catalog.objects import (
+    Catalog,
+    CompositeType,
+    Domain,
+    EnumType,
+    ExtensionType,
+    Table,
+    UserMultirange,
+    UserRange,
+    UserType,
+    View,
+)
+from storage.catalog.type_oids import array_of, form_of
+
+
+@cache
+def _function(name: str) -> int:
+    return procs_by_name(name)[0].oid
+
+
+@rows_by_object("pg_catalog", "pg_type", keys=("oid",))
+def _pg_type(context: Context, objects: Objects) -> Iterator[Row]:
+    yield from catalog_rows.builtin_rows("pg_type")
+    for item in objects:
+        if isinstance(item, Table | View) and item.type:
+            yield (
+                item.type, item.name, item.schema, item.owner, -1, False, "c", "C", False, True, ",", item.oid, 0, 0,
+                item.array_type, _function("record_in"), _function("record_out"), _function("record_recv"),
+                _function("record_send"), 0, 0, 0, "d", "x", False, 0, -1, 0, 0, None, None, None,
+            )  # fmt: skip
+            yield _array_row(item, item.array_type, item.type, "d")
+        elif isinstance(item, UserType):
+            row = _user_row(context.catalog, item)
+            yield row
+            if array_of(item.oid):
+                yield _array_row(item, array_of(item.oid), item.oid, "d" if row[_ALIGNMENT] == "d" else "i")
+
+
+_OUTPUT, _SEND, _ALIGNMENT = 16, 18, 22
+
+
+@cache
+def _builtin_types() -> dict[int, Row]:
+    return {row[0]: row for row in catalog_rows.builtin_rows("pg_type")}
+
+
+def _user_row(catalog: Catalog, item: UserType) -> Row:
+    acl = acl_texts(catalog, item.acl)
+    if isinstance(item, EnumType):
+        return (
+            item.oid, item.name, item.schema, item.owner, 4, True, "e", "E", False, True, ",", 0, 0, 0, array_of(item.oid),
+            _function("enum_in"), _function("enum_out"), _function("enum_recv"), _function("enum_send"), 0, 0, 0, "i", "p",
+            False, 0, -1, 0, 0, None, None, acl,
+        )  # fmt: skip
+    if isinstance(item, CompositeType):
+        return (
+            item.oid, item.name, item.schema, item.owner, -1, False, "c", "C", False, True, ",", item.relation, 0, 0, array_of(item.oid),
+            _function("record_in"), _function("record_out"), _function("record_recv"), _function("record_send"), 0, 0, 0, "d", "x",
+            False, 0, -1, 0, 0, None, None, acl,
+        )  # fmt: skip
+    if isinstance(item, UserRange | UserMultirange):
+        kind, name = ("r", "range") if isinstance(item, UserRange) else ("m", "multirange")
+        return (
+            item.oid, item.name, item.schema, item.owner, -1, False, kind, "R", False, True, ",", 0, 0, 0, array_of(item.oid),
+            _function(f"{name}_in"), _function(f"{name}_out"), _function(f"{name}_recv"), _function(f"{name}_send"), 0, 0,
+            _function(f"{name}_typanalyze"), "d", "x", False, 0, -1, 0, 0, None, None, acl,
+        )  # fmt: skip
+    if isinstance(item, ExtensionType):
+        like = _builtin_types()[LIKE_BUILT_IN[form_of(item.oid)]]
+        return (
+            item.oid,
+            item.name,
+            item.schema,
+            item.owner,
+            *like[4:8],
+            False,
+            *like[9:14],
+            array_of(item.oid),
+            *like[15:-1],
+            acl,
+        )
+    base = catalog.user_type(item.type)
+    if base is None:
+        source = _builtin_types()[item.type]
+    else:
+        source = _user_row(catalog, base) if base.oid == item.type else _array_row(base, item.type, base.oid, "i")
+    return (
+        item.oid, item.name, item.schema, item.owner, *source[4:6], "d", source[7], False, True, source[10], 0, 0, 0, array_of(item.oid),
+        _function("domain_in"), source[_OUTPUT], _function("domain_recv"), source[_SEND], 0, 0, 0, *source[_ALIGNMENT:24],
+        item.not_null, item.type, item.typmod, 0, item.collation, item.default, item.default, acl,
+    )  # fmt: skip
+
+
+def _array_row(item: Table | View | UserType, oid: int, element: int, alignment: str) -> Row:
+    collation = item.collation if isinstance(item, Domain) else 0
+    return (
+        oid, array_type_name(item.name), item.schema, item.owner, -1, False, "b", "A", False, True, ",", 0,
+        _function("array_subscript_handler"), element, 0, _function("array_in"), _function("array_out"),
+        _function("array_recv"), _function("array_send"), 0, 0, _function("array_typanalyze"), alignment, "x", False, 0,
+        -1, 0, collation, None, None, None,
+    )  # fmt: skip
+
+
+@rows_of("pg_catalog", "pg_range")
+def _pg_range(context: Context) -> Iterator[Row]:
+    yield from catalog_rows.builtin_rows("pg_range")
+    for item in context.catalog.types:
+        if isinstance(item, UserRange):
+            yield (item.oid, item.subtype, item.multirange, item.collation, item.operator_class, 0, item.difference)
+
+
+@rows_of("pg_catalog", "pg_enum")
+def _pg_enum(context: Context) -> Iterator[Row]:
+    for item in context.catalog.types:
+        if isinstance(item, EnumType):
+            for label in item.labels:
+                yield (label.oid, item.oid, label.order, label.name)
+
+
+def array_type_name(name: str) -> str:
+    """The name of the array type over a type."""
+    return "_" + name.encode()[:62].decode(errors="ignore")

@@ -1,0 +1,88 @@
+"""Conflicts as rows: who lost to whom, on which key (sys.conflicts).
+
+A role sees those about tables that it may read. Who has the rights of pg_read_all_stats sees all, but no values of keys that it may not read.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterable, Iterator
+from typing import Any
+
+from frontend.access.privileges import readable_columns
+from frontend.evaluation.context import Context
+from frontend.stream.journal_table import jsonb_object, members
+from frontend.transaction.conflict_log import Conflict
+from journal.event import NO_PROVENANCE, Provenance
+from journal.proposals.transaction_ids import NODE_BITS
+from storage.catalog.objects import READ_ALL_STATS_ROLE_OID, Schema, Table
+
+CLOCKS_APART_US_MAX = 1_000_000
+"""A transaction's id may be of a clock that is ahead of its commit timestamp's."""
+
+FindAuthor = Callable[[int, int, int], Generator[float, None, Provenance | None]]
+"""(transaction id, after, through) to who has committed it, if it was between these commit timestamps. Yields while it looks."""
+
+
+def losses(conflicts: Iterable[Conflict], context: Context, find: FindAuthor) -> Iterator[list[tuple[Any, ...]]]:
+    """The rows of those that the role may see; an empty list after some milliseconds' work."""
+    principal = context.principal
+    sees_all = principal.has_rights_of(READ_ALL_STATS_ROLE_OID)
+    for conflict in conflicts:
+        if conflict.database != principal.catalog.database_oid:
+            continue
+        key = _key(conflict, context)
+        if key is None and not sees_all:
+            continue
+        if conflict.winner_provenance is None and conflict.winner:
+            after = (conflict.winner >> NODE_BITS) - CLOCKS_APART_US_MAX
+            finding = find(conflict.winner, after, conflict.seen_ts)
+            try:
+                while True:
+                    next(finding)
+                    yield []
+            except StopIteration as end:
+                conflict.winner_provenance = end.value or NO_PROVENANCE
+        yield [_row(conflict, key or None, context)]
+
+
+def _key(conflict: Conflict, context: Context) -> str | None:
+    """The row's key as jsonb, "" where it is not known; None: the role may not read the table."""
+    principal, lost = context.principal, conflict.lost
+    table = principal.catalog.objects.get(conflict.relation) if lost is None else lost.table
+    if not isinstance(table, Table):
+        return "" if principal.is_superuser else None
+    readable = readable_columns(principal, table.oid, [column.number for column in table.columns if not column.dropped])
+    if not readable and not principal.is_superuser:
+        return None
+    if lost is None or lost.values is None or not set(lost.columns) <= set(readable):
+        return ""
+    row = [None] * len(table.columns)
+    for number, value in zip(lost.columns, lost.values, strict=True):
+        row[number - 1] = value
+    return jsonb_object(row, members(table, lost.columns), context)
+
+
+def _row(conflict: Conflict, key: str | None, context: Context) -> tuple[Any, ...]:
+    lost = conflict.lost
+    catalog = context.authority
+    relation = catalog.objects.get(conflict.relation) if lost is None else lost.table
+    schema = catalog.objects.get(getattr(relation, "schema", 0))
+    node, user, application = conflict.provenance
+    winner_node, winner, winner_application = conflict.winner_provenance or NO_PROVENANCE
+    is_known = bool(winner_node)
+    return (
+        conflict.occurred_at,
+        "schema" if lost is None else "row" if lost.columns else "table",
+        conflict.isolation,
+        schema.name if isinstance(schema, Schema) else None,
+        relation.name if relation is not None else None,
+        key,
+        conflict.txid,
+        node,
+        user,
+        application,
+        conflict.winner or None,
+        winner_node if is_known else None,
+        winner if is_known else None,
+        winner_application if is_known else None,
+    )

@@ -1,0 +1,335 @@
+"""The journal as rows: who changed what, and when (sys.journal).
+
+    conditions ──▶ range of positions ──▶ records of the event log ──▶ Decoder ──▶ rows, some milliseconds' work at a time
+
+Events that concern no table that is asked for are passed over undecoded: their bytes do not have the prefix of its keys. Whoever wants the latest
+transactions first gets them from pieces of the log, each read forwards; the pieces grow as long as they are small enough to be kept.
+
+Rows are told by the schema of their time, as far as the view remembers it. Before that there are no rows before a change.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Generator, Iterator
+from functools import partial
+from time import perf_counter
+from typing import Any, NamedTuple
+
+from frontend.access.privileges import readable_columns
+from frontend.errors import SqlError
+from frontend.evaluation.context import Context
+from frontend.evaluation.system_information import JournalColumn, JournalRange
+from frontend.sql.functions.json_construction import json_string, to_json_text
+from frontend.stream.changes import Change, Operation, Part, Row
+from frontend.stream.decoder import Decoder
+from frontend.stream.relations import KeyOnly, Relations, StreamedRelation
+from frontend.types import oids
+from frontend.types.datetime import UNIX_EPOCH_MICROSECONDS
+from frontend.types.json_types import canonical_jsonb, key_order
+from journal.event import Event, WriteKind, decode_event, decode_event_head
+from journal.log.event_log import Found, Located, Place
+from journal.log.event_records import EVENT_PREFIX_BYTES, KIND_EVENTS, bodies_of
+from journal.value_chunks import Joiner
+from storage.catalog.objects import Table
+from storage.encoding import keys
+from storage.encoding.messages import MESSAGES_PREFIX
+from storage.view import CATALOG_PREFIX, View
+
+SLICE_SECONDS = 0.001
+ROWS_MAX = 500
+"""Of a batch."""
+PREFIXES_MAX = 8
+"""To look for more in an event takes longer than to decode it."""
+WRITES_MAX = 500
+"""Events of more are decoded in steps."""
+PIECE_MIN, PIECE_MAX = 16, 1024
+"""Positions that are read at once where the latest ones come first."""
+PIECE_BYTES_MAX = 4 << 20
+
+OPERATIONS = ("insert", "update", "delete", "truncate")
+
+_MOVED = int(WriteKind.MOVED)
+
+ReadRecords = Callable[[int, Place | None], list[Found]]
+"""Some records of the event log from a position, or a place, on; none at its end."""
+
+
+def _removed(position: int) -> SqlError:
+    """55000: retention was faster than the reader."""
+    return SqlError("55000", f"position {position} was removed from the journal while it was read", hint="Ask again.")
+
+
+Members = tuple[tuple[int, str, int], ...]
+"""(place in a row, the column's name as JSON, its type), in the order of jsonb."""
+
+
+class _Shown(NamedTuple):
+    """What the role may see of a table. `key`: the primary key's columns; none where it has none, or one of them is hidden."""
+
+    columns: Members
+    key: Members
+
+
+class History:
+    """One reading of the journal.
+
+    Args:
+        view: has applied everything up to the last position.
+        read: the way to the event log.
+        context: whose rights count, and whose settings give values their text.
+        columns: of `JournalColumn`, those whose values are wanted.
+    """
+
+    def __init__(
+        self, view: View, read: ReadRecords, context: Context, wanted: JournalRange, columns: frozenset[int]
+    ) -> None:
+        self._view = view
+        self._read = read
+        self._context = context
+        self._wanted = wanted
+        self._columns = columns
+        self._principal = context.principal
+        self._shown: dict[StreamedRelation, _Shown | None] = {}
+        self._relations: Relations | None = None
+        self._looked_at: Relations | None = None
+        self._prefixes: frozenset[bytes] = frozenset()
+
+    def batches(self, first: int, last: int, *, is_reversed: bool) -> Iterator[list[tuple[Any, ...]]]:
+        """The rows of these positions, both included."""
+        rows = self._backwards(first, last) if is_reversed else self._forwards(first, last)
+        batch: list[tuple[Any, ...]] = []
+        end = perf_counter() + SLICE_SECONDS
+        for row in rows:
+            if row is not None:
+                batch.append(row)
+            if perf_counter() > end or len(batch) >= ROWS_MAX:
+                yield batch
+                batch = []
+                end = perf_counter() + SLICE_SECONDS
+        yield batch
+
+    # ── transactions ───────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _forwards(self, first: int, last: int) -> Iterator[tuple[Any, ...] | None]:
+        for part in self._parts(first, last):
+            yield from (None,) if part is None else self._rows(part)
+
+    def _backwards(self, first: int, last: int) -> Iterator[tuple[Any, ...] | None]:
+        size = PIECE_MIN
+        while last >= first:
+            begin = max(first, last - size + 1)
+            if begin == last:
+                yield from self._forwards(last, last)
+            else:
+                parts = yield from self._piece(begin, last)
+                if parts is None:
+                    size = max(size // 4, 1)
+                    continue
+                for part in reversed(parts):
+                    yield from self._rows(part)
+            last = begin - 1
+            size = min(size * 4, PIECE_MAX)
+
+    def _piece(self, first: int, last: int) -> Generator[None, None, list[Part] | None]:
+        """These transactions; None where they are too large to be kept."""
+        parts: list[Part] = []
+        for part in self._parts(first, last):
+            yield None
+            if part is not None:
+                if part.more or part.end_lsn - (parts or [part])[0].lsn > PIECE_BYTES_MAX:
+                    return None
+                parts.append(part)
+        return parts
+
+    def _parts(self, first: int, last: int) -> Iterator[Part | None]:
+        """What is wanted of these transactions, decoded; None: some work is done."""
+        decoder: Decoder | None = None
+        done = first - 1
+        before: Place | None = None
+        for found in self._records(first, None):
+            record, lsn = found.record, found.place.lsn - len(found.record.payload)
+            position = record.term
+            for own, body in bodies_of("event log", record):
+                end = lsn + EVENT_PREFIX_BYTES + len(body)
+                if done < position <= last:
+                    done = position
+                    if decoder is None:
+                        decoder = self._decoder(decode_event_head(body).commit_ts - 1)
+                    self._look_at(decoder.relations)
+                    concerns = self._concerns(body)
+                    if record.kind != KIND_EVENTS and not concerns:
+                        concerns = yield from self._concerns_later(position, before)
+                    if concerns:
+                        event = decode_event(body, b"", own)
+                        if event.more or len(event.writes) > WRITES_MAX:
+                            yield from decoder.decode_large(partial(self._parts_of, position, before))
+                        else:
+                            yield decoder.decode(Located(self._reduced(event, bool(event.catalog_changes)), lsn, end))
+                        self._relations = decoder.relations
+                    else:
+                        yield None
+                lsn = end
+                position += 1
+            before = found.place
+            if done >= last:
+                return
+
+    def _records(self, position: int, place: Place | None) -> Iterator[Found]:
+        while found := self._read(position, place):
+            yield from found
+            place = found[-1].place
+
+    def _parts_of(self, position: int, before: Place | None) -> Iterator[Located]:
+        """A large event, from its beginning."""
+        changes_tables = False  # its first part says so
+        next_part = 0
+        joiner = Joiner()
+        for found in self._records(position, before):
+            record, lsn = found.record, found.place.lsn - len(found.record.payload)
+            if record.term > position:
+                break
+            for place, (own, body) in enumerate(bodies_of("event log", record)):
+                end = lsn + EVENT_PREFIX_BYTES + len(body)
+                if record.kind != KIND_EVENTS or record.term + place == position:
+                    event = decode_event(body, b"", own)
+                    if event.position != position:
+                        break
+                    if event.part != next_part:
+                        raise _removed(position)
+                    next_part += 1
+                    changes_tables = changes_tables or bool(event.catalog_changes)
+                    yield Located(self._reduced(joiner.whole(event), changes_tables), lsn, end)
+                    if not event.more:
+                        return
+                lsn = end
+        raise _removed(position)
+
+    def _decoder(self, commit_ts: int) -> Decoder:
+        images = JournalColumn.BEFORE in self._columns
+        return Decoder(self._view, commit_ts, before_images=images, known=self._relations, beyond_history=True)
+
+    # ── what is wanted ─────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _look_at(self, relations: Relations) -> None:
+        """From here on there are these tables."""
+        if relations is not self._looked_at:
+            self._looked_at = relations
+            self._prefixes = frozenset(
+                [each.prefix for each in relations.by_oid.values() if self._sight(each) is not None]
+            )
+
+    def _concerns(self, body: bytes) -> bool:
+        """Whether a part of an event may have rows that are wanted, or changes what tables there are."""
+        prefixes = self._prefixes
+        return len(prefixes) > PREFIXES_MAX or CATALOG_PREFIX in body or any(prefix in body for prefix in prefixes)
+
+    def _concerns_later(self, position: int, before: Place | None) -> Generator[None, None, bool]:
+        """The same for all parts of a large event."""
+        for found in self._records(position, before):
+            yield None
+            if found.record.term == position:
+                if self._concerns(found.record.payload):
+                    return True
+                if found.is_complete:
+                    break
+        return False
+
+    def _reduced(self, event: Event, changes_tables: bool) -> Event:
+        """The event without what would only be decoded in vain. The LSNs of changes follow from all of them."""
+        if event.commit_ts <= self._view.horizon:
+            # Nobody knows any more that these tables had other rows before.
+            event.writes = [write for write in event.writes if write[2] != _MOVED]
+        if JournalColumn.LSN not in self._columns and not changes_tables:
+            length, prefixes = keys.PREFIX_LENGTH, self._prefixes
+            event.writes = [
+                write for write in event.writes if write[0][:length] in prefixes or write[0].startswith(MESSAGES_PREFIX)
+            ]
+        return event
+
+    def _sight(self, relation: StreamedRelation) -> _Shown | None:
+        """What is to be told of a table; None: nothing."""
+        if relation not in self._shown:
+            wanted = self._wanted
+            is_wanted = (wanted.tables is None or relation.name in wanted.tables) and (
+                wanted.schemas is None or relation.schema in wanted.schemas
+            )
+            self._shown[relation] = self._permitted(relation) if is_wanted else None
+        return self._shown[relation]
+
+    def _permitted(self, relation: StreamedRelation) -> _Shown | None:
+        """By the rights of now, also for what is long ago. Nothing of other databases."""
+        if relation.database != self._principal.catalog.database_oid:
+            return None
+        numbers = readable_columns(self._principal, relation.oid, [column.number for column in relation.columns])
+        if not numbers and not self._principal.is_superuser:
+            return None
+        key = relation.table.key_columns
+        is_whole = set(key) <= set(numbers)
+        return _Shown(members(relation.table, numbers), members(relation.table, key) if is_whole else ())
+
+    # ── rows ───────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _rows(self, part: Part) -> Iterator[tuple[Any, ...] | None]:
+        lsns = self._wanted.lsns
+        committed_at = part.commit_ts + UNIX_EPOCH_MICROSECONDS
+        metadata = part.metadata or None
+        for change in part.changes:
+            relation = change.relation
+            shown = self._sight(relation)
+            if shown is None or not lsns[0] <= change.lsn <= lsns[1]:
+                yield None
+                continue
+            yield (
+                part.position,
+                change.lsn,
+                committed_at,
+                part.txid,
+                part.node,
+                part.user,
+                part.application,
+                metadata,
+                relation.schema,
+                relation.name,
+                OPERATIONS[change.operation],
+                *self._documents(change, shown),
+            )
+
+    def _documents(self, change: Change, shown: _Shown) -> tuple[str | None, str | None, str | None]:
+        """key, before and after."""
+        columns, context = self._columns, self._context
+        after, before = change.after, change.before
+        row = after if change.operation != Operation.DELETE else before
+        tells_before = JournalColumn.BEFORE in columns and not isinstance(before, KeyOnly)
+        return (
+            jsonb_object(row, shown.key, context) if JournalColumn.KEY in columns and shown.key else None,
+            jsonb_object(before, shown.columns, context) if tells_before else None,
+            jsonb_object(after, shown.columns, context) if JournalColumn.AFTER in columns else None,
+        )
+
+
+def members(table: Table, numbers: Collection[int]) -> Members:
+    """Some of a table's columns as members of jsonb objects, by attribute number."""
+    columns = [column for column in table.columns if column.number in numbers]
+    return tuple(
+        [
+            (column.number - 1, json_string(column.name) + ": ", column.type)
+            for column in sorted(columns, key=lambda column: key_order(column.name))
+        ]
+    )
+
+
+def jsonb_object(row: Row | None, members: Members, context: Context) -> str | None:
+    """A row's columns as jsonb."""
+    if row is None:
+        return None
+    return "{" + ", ".join([name + _jsonb_text(row[place], oid, context) for place, name, oid in members]) + "}"
+
+
+_BARE = frozenset({oids.INT2, oids.INT4, oids.INT8, oids.BOOL, oids.JSONB})
+
+
+def _jsonb_text(value: Any, oid: int, context: Context) -> str:
+    """The json text of numbers, of what has other values in it, and of json itself need not be jsonb's."""
+    text = to_json_text(value, oid, context)
+    is_canonical = value is None or oid in _BARE or (text[0] == '"' and oid != oids.JSON)
+    return text if is_canonical else canonical_jsonb(text)

@@ -1,0 +1,98 @@
+"""Privilege checks for change streams.
+
+A consumer needs SELECT now; a table that was dropped since is judged as it was when it was dropped. Without the HISTORY
+privilege it also needs to have had SELECT when the change was committed. So a consumer can always resume where it
+stopped, but a new grant does not open earlier changes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING
+
+from frontend.access.acl import HISTORY
+from frontend.access.privileges import Principal, could_read, denied, earlier_principal, history_denied, may_tell
+from storage.catalog.objects import READ_ALL_DATA_ROLE_OID, Role, Schema, Table
+
+if TYPE_CHECKING:
+    from frontend.stream.changes import Part
+    from frontend.stream.relations import StreamedRelation
+    from storage.catalog.databases import Catalogs
+    from storage.view import View
+
+
+def has_history(view: View, principal: Principal, relation: StreamedRelation) -> bool:
+    """Check whether the role has HISTORY on a table, or had it when the table was dropped."""
+    table = view.last_known(relation.oid)
+    return HISTORY in principal.relation_rights(table) if isinstance(table, Table) else principal.reads_all_history
+
+
+def could_follow(
+    principal: Principal, relation: StreamedRelation, columns: Sequence[int], moments: Sequence[Catalogs | None]
+) -> bool:
+    """Check whether the role could read these columns (attribute numbers) at each moment at which the table existed.
+
+    A transaction has two moments, because it may overwrite a secret and grant SELECT at once.
+    """
+    catalogs = [each.of(relation.database) for each in moments if each is not None]
+    found = [(catalog, catalog.objects.get(relation.oid)) for catalog in catalogs if catalog is not None]
+    answers = [could_read(principal, catalog, table, columns) for catalog, table in found if isinstance(table, Table)]
+    return bool(answers) and all(answers)
+
+
+def reads_messages(principal: Principal) -> bool:
+    """Check whether the role may read the messages of pg_logical_emit_message."""
+    role = principal.catalog.objects.get(principal.role)
+    return principal.has_rights_of(READ_ALL_DATA_ROLE_OID) or (isinstance(role, Role) and role.replication)
+
+
+def could_read_messages(principal: Principal, part: Part) -> bool:
+    """Check whether the role could read messages when a transaction committed, or may read all history."""
+    if principal.reads_all_history:
+        return True
+    earlier = earlier_principal(principal, part.catalog)
+    return earlier is not None and reads_messages(earlier)
+
+
+class Permission:
+    """Of one consumer.
+
+    Args:
+        database: OID of the one that is followed.
+        role: OID of who asks, at this moment.
+    """
+
+    def __init__(self, view: View, database: int, role: Callable[[], int]) -> None:
+        self._view = view
+        self._newest = view.current_catalog(database)
+        self._role = role
+        self._permitted: set[StreamedRelation] = set()
+        self._moments: tuple[object, ...] = ()
+
+    def require(self, relation: StreamedRelation, columns: tuple[int, ...], part: Part) -> None:
+        """Raise 42501 unless the role may see these columns of all rows. Hot path: once per table and transaction."""
+        catalog = self._newest.catalog
+        moments = catalog, part.catalogs, part.catalogs_before
+        if moments != self._moments:
+            self._moments = moments
+            self._permitted.clear()
+        if relation not in self._permitted:
+            principal = Principal(catalog, self._role())
+            known = self._view.last_known(relation.oid)
+            table = known if isinstance(known, Table) else relation.table
+            schema = catalog.objects.get(table.schema)
+            if isinstance(schema, Schema) and "U" not in principal.schema_rights(schema.oid):
+                raise denied("schema", schema.name)
+            if not may_tell(principal, table, columns):
+                raise denied("table", relation.name)
+            if not (
+                has_history(self._view, principal, relation) or could_follow(principal, relation, columns, moments[1:])
+            ):
+                raise history_denied("table", relation.name)
+            self._permitted.add(relation)
+
+    def require_messages(self, part: Part) -> None:
+        """Raise 42501 unless the role may see the messages of a transaction."""
+        catalog = self._newest.catalog
+        if not could_read_messages(Principal(catalog, self._role()), part):
+            raise history_denied("database", catalog.database.name)

@@ -1,0 +1,182 @@
+"""From the journal's verdict to what the client is told: 40001 with table and key, 54000, 40003 …"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from frontend.access.privileges import may_tell
+from frontend.errors import SqlError
+from frontend.types.registry import type_by_oid
+from journal.event import Outcome, Verdict
+from storage.catalog.objects import FIRST_USER_STORAGE_ID, Catalog, Index, Table
+from storage.encoding import keys
+from storage.encoding.rows import table_decoder
+
+if TYPE_CHECKING:
+    from frontend.evaluation.context import Context
+    from storage.mvcc.store import VersionedStore
+
+OC000 = "change conflicts with another transaction, please retry: (OC000)"
+OC001 = "schema has been updated by another transaction, please retry: (OC001)"
+
+OID_MAX = 0xFFFFFFFF
+"""What is beyond and was relied on is the ticket of an advisory lock (`frontend.gateway.cluster_locks`)."""
+
+
+class LostKey(NamedTuple):
+    """What a conflict was about.
+
+    Attributes:
+        table: None for what belongs to no table.
+        columns: attribute numbers of the key; 0: an expression.
+        values: theirs; None where they cannot be told.
+    """
+
+    table: Table | None
+    columns: tuple[int, ...]
+    values: tuple[Any, ...] | None
+
+
+def verdict_error(verdict: Verdict, catalog: Catalog, lost: LostKey | None, context: Context, txid: int) -> SqlError:
+    """The error for a transaction that did not commit, or of which that is not known.
+
+    Args:
+        txid: its id.
+        lost: of a conflict.
+    """
+    outcome = verdict.outcome
+    if outcome == Outcome.CONFLICT and lost is not None:
+        table = lost.table
+        detail = _describe(lost, verdict.key, context)
+        winner = (
+            f"Transaction {verdict.winner} committed a change to " if verdict.winner else "Another transaction changed "
+        )
+        return SqlError(
+            "40001",
+            OC000,
+            detail=f"{winner}{detail}.",
+            schema=_schema_name(table, catalog),
+            table=table.name if table else None,
+        )
+    if outcome == Outcome.SCHEMA_CONFLICT and verdict.relation > OID_MAX:
+        return SqlError(
+            "40001",
+            "an advisory lock of this session was given to another one",
+            detail="Nothing had been heard of this node for too long.",
+        )
+    if outcome == Outcome.SCHEMA_CONFLICT:
+        relation = catalog.objects.get(verdict.relation)
+        name = f'"{relation.name}"' if relation is not None else f"object {verdict.relation}"
+        return SqlError("40001", OC001, detail=f"Transaction {verdict.winner} changed the definition of {name}.")
+    if outcome == Outcome.UNKNOWN:
+        return SqlError(
+            "40003",
+            "the outcome of the transaction is unknown",
+            detail=f"Transaction {txid}: {verdict.reason or 'nothing was heard of it'}.",
+            hint=f"Before trying again, ask any node: SELECT sys.transaction_status({txid}).",
+        )
+    if outcome == Outcome.GIVEN_UP:
+        return SqlError(
+            "40001",
+            OC000,
+            detail=f"Somebody asked for the status of transaction {txid} before it was decided, which gave it up.",
+        )
+    return refusal(verdict)
+
+
+def refusal(verdict: Verdict) -> SqlError:
+    """The error for a proposal that did not commit, as far as it is not about one transaction and its rows."""
+    outcome = verdict.outcome
+    if outcome == Outcome.TOO_OLD:
+        return SqlError(
+            "40001",
+            OC000,
+            detail="The transaction's snapshot is older than the conflict window.",
+            hint="Retry the transaction; keep writing transactions shorter than the window.",
+        )
+    if outcome == Outcome.TOO_LARGE:
+        return SqlError("54000", "transaction size limit exceeded", detail=verdict.reason or None)
+    if outcome == Outcome.OVERLOADED:
+        return SqlError("53400", "too many transactions are waiting to commit", detail=verdict.reason or None)
+    if outcome == Outcome.DISK_FULL:
+        return SqlError("53100", "could not commit the transaction: no space left on the journal's disk")
+    if outcome == Outcome.NOT_LEADER:
+        return SqlError("57P03", "this node cannot commit transactions now", detail=verdict.reason or None)
+    if outcome == Outcome.UNKNOWN:
+        return SqlError("40003", "the outcome is unknown", detail=verdict.reason or None)
+    return SqlError("XX000", f"proposal refused: {verdict.reason}")
+
+
+def _schema_name(table: Table | None, catalog: Catalog) -> str | None:
+    schema = catalog.objects.get(table.schema) if table is not None else None
+    return schema.name if schema is not None else None
+
+
+def lost_key(key: bytes, catalog: Catalog, store: VersionedStore, snapshot: int) -> LostKey:
+    """What a view key is, in terms of SQL.
+
+    Args:
+        snapshot: where to read the row behind it.
+    """
+    storage_id = int.from_bytes(key[:4], "big")
+    index_id = int.from_bytes(key[4:6], "big")
+    table = next(
+        (item for item in catalog.objects.values() if isinstance(item, Table) and item.storage == storage_id), None
+    )
+    if table is None or len(key) <= keys.PREFIX_LENGTH:
+        return LostKey(table, (), None)
+    index = next((item for item in catalog.indexes_of(table) if item.index_id == index_id), None)
+    columns = _key_columns(table, index)
+    return LostKey(table, columns, _key_values(key, index_id, table, columns, store, snapshot))
+
+
+def _describe(lost: LostKey, key: bytes, context: Context) -> str:
+    """«table "t", key (id)=(1)», as far as it can and may be told."""
+    table, columns, values = lost
+    if table is None:
+        storage_id = int.from_bytes(key[:4], "big")
+        return "the catalog" if storage_id < FIRST_USER_STORAGE_ID else f"storage {storage_id}"
+    if len(key) <= keys.PREFIX_LENGTH:
+        return f'table "{table.name}"'
+    if values is None or not may_tell(context.principal, table, columns):
+        return f'a row of table "{table.name}"'
+    names = ", ".join(table.columns[number - 1].name for number in columns)
+    texts = [
+        "null" if value is None else type_by_oid(table.columns[number - 1].type).output(value, context)
+        for number, value in zip(columns, values, strict=True)
+    ]
+    return f'table "{table.name}", key ({names})=({", ".join(texts)})'
+
+
+def _key_columns(table: Table, index: Index | None) -> tuple[int, ...]:
+    if index is None:
+        return table.key_columns
+    return tuple(part.number for part in index.key)
+
+
+def _key_values(
+    key: bytes,
+    index_id: int,
+    table: Table,
+    columns: tuple[int, ...],
+    store: VersionedStore,
+    snapshot: int,
+) -> tuple[Any, ...] | None:
+    """The key's values, read from the row (or its last version, if the winner deleted it)."""
+    row_key = key
+    if index_id:
+        version = store.get_version(key, snapshot)
+        suffix = version[1] if version is not None else b""
+        if not suffix:
+            # Entries of a deferrable unique constraint begin with the key.
+            suffix = next((value for _, value in store.scan(key, keys.successor(key), snapshot).fetch(1)), b"")
+        if not suffix:
+            return None
+        row_key = keys.prefix(table.storage, 0) + suffix
+    version = store.get_version(row_key, snapshot)
+    if version is not None and not version[1]:
+        version = store.get_version(row_key, version[0] - 1)
+    if version is None or not version[1] or not columns or not all(columns):
+        return None
+    row = table_decoder(table.columns)(version[1])
+    return tuple([row[number - 1] for number in columns])

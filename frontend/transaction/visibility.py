@@ -1,0 +1,214 @@
+"""What a statement reads: the snapshot, plus the writes that its transaction had made when the statement began.
+
+    plan ──get/scan──▶ StatementView ──▶ replaced values ──▶ write buffer ──▶ storage view @ snapshot
+    plan ──put───────▶ Transaction   ──▶ saves the value that it replaces in each open StatementView
+
+This is the equivalent of PostgreSQL's command counter. Every scan of a plan that writes goes through a `StatementView`,
+whatever its access path, so no plan can meet its own writes and the compiler does not have to know which plans could.
+A cursor keeps one for as long as it is open. Constraint checks and foreign key actions read the `Transaction` itself.
+
+Opening a view copies nothing. It costs one dictionary entry for each key that is written in memory while the view is open,
+and nothing at all if the write buffer was empty. Writes on disk are numbered, and the view ignores the newer numbers.
+
+HOT PATH: each UPDATE and DELETE opens a view. Guarded by tests/frontend/bench_statements.py.
+"""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from collections.abc import Iterable, Iterator, Mapping, MutableMapping, Sequence
+from itertools import chain, islice
+from typing import Any, Protocol
+
+from storage.cache.column_pages import ColumnScan, RowScan
+from storage.encoding.keys import TEMPORARY_KEYS
+from storage.local.temporary_tables import AnyScan, AnyStore
+from storage.local.write_spill import MergedScan, SpilledWrites, Write
+from storage.optimizations import ENABLED
+
+
+class Source(Protocol):
+    """What a view needs of its `frontend.transaction.transaction.Transaction`."""
+
+    serializable: bool
+    snapshot: int
+    store: AnyStore
+    writes: MutableMapping[bytes, Write]
+
+    def note_read(self, key: bytes) -> None: ...
+    def note_range(self, low: bytes, high: bytes) -> None: ...
+    def may_have_written(self, low: bytes, high: bytes) -> bool: ...
+    def written_keys(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[bytes]: ...
+
+
+class Reader:
+    """The read interface of plans, which `Transaction` and `StatementView` share.
+
+    Attributes:
+        snapshot: commit timestamp (µs since the Unix epoch) of the last event that is visible.
+        serializable: reads are recorded, and checked at COMMIT.
+    """
+
+    __slots__ = ("serializable", "snapshot", "store")
+
+    serializable: bool
+    snapshot: int
+    store: AnyStore
+
+    @property
+    @abstractmethod
+    def has_writes(self) -> bool:
+        """Tell whether any uncommitted write may be visible."""
+
+    @abstractmethod
+    def get(self, key: bytes) -> bytes | None:
+        """Return the row or index entry under `key`, or None if there is none."""
+
+    @abstractmethod
+    def written(self, key: bytes) -> Write | None:
+        """Return the visible uncommitted write of `key`, or None if there is none."""
+
+    @abstractmethod
+    def scan(self, low: bytes, high: bytes, *, reverse: bool = False) -> AnyScan | MergedScan:
+        """Scan the visible pairs with low <= key < high. The scan does not see later writes."""
+
+    @abstractmethod
+    def may_have_written(self, low: bytes, high: bytes) -> bool:
+        """Return False if there is certainly no visible uncommitted write with low <= key < high."""
+
+    def get_joined(self, key: bytes) -> bytes | None:
+        """Like `get`, for a row that other rows lead to; the row is cached for the next time."""
+        if self.serializable or self.written(key) is not None:
+            return self.get(key)
+        return self.store.get_joined(key, self.snapshot)
+
+    def get_each(self, keys: Sequence[bytes], at_once: int = 0) -> Iterable[bytes | None]:
+        """Like `get` for each of the keys, which belong to one table.
+
+        Args:
+            at_once: how many rows are read ahead; 0 means all. A serializable transaction never reads ahead.
+        """
+        if self.serializable:
+            return map(self.get, keys)
+        read, snapshot = self.store.get_each, self.snapshot
+        found: Iterable[bytes | None]
+        if not at_once or len(keys) <= at_once:
+            found = read(keys, snapshot)
+        else:
+            found = known = self.store.get_known(keys, snapshot)
+            if len(known) < len(keys):
+                places = range(len(known), len(keys), at_once)
+                found = chain(known, chain.from_iterable(read(keys[at : at + at_once], snapshot) for at in places))
+        if not self.has_writes:
+            return found
+        pairs = zip(map(self.written, keys), found, strict=True)
+        return (stored if written is None else written[0] or None for written, stored in pairs)
+
+    def count_rows(self, storage: int) -> int | None:
+        """Return the number of rows of a table, or None if they have to be read to know it."""
+        if self.has_writes or self.serializable or not ENABLED.row_counts:
+            return None
+        return self.store.count_rows(storage, self.snapshot)
+
+    def scan_columns(
+        self, low: bytes, high: bytes, places: Sequence[int], added: Sequence[Any]
+    ) -> ColumnScan | RowScan:
+        """Scan some columns of all rows between `low` and `high`; see `storage.cache.column_pages.ColumnScan`."""
+        if self.serializable or low >= TEMPORARY_KEYS or self.may_have_written(low, high):
+            return RowScan(self.scan(low, high), places, added)
+        return self.store.scan_columns(low, high, self.snapshot, places, added)
+
+
+class StatementView(Reader):
+    """A transaction as it was when `Transaction.view` was called. The view is open until its last reference is dropped.
+
+    Attributes:
+        transaction: records the reads of a serializable transaction, so that there is only one read set.
+    """
+
+    __slots__ = ("__weakref__", "_buffer", "_replaced", "_spilled_count", "transaction")
+
+    def __init__(self, transaction: Source) -> None:
+        self.transaction = transaction
+        self.store = transaction.store
+        self.snapshot = transaction.snapshot
+        self.serializable = transaction.serializable
+        writes = transaction.writes
+        self._buffer: Mapping[bytes, Write] | None = writes or None  # it goes on changing
+        self._replaced: dict[bytes, Write | None] = {}  # what this view sees of the keys that were written since
+        self._spilled_count = writes.next_number if type(writes) is SpilledWrites else 0
+
+    @property
+    def has_writes(self) -> bool:
+        return self._buffer is not None
+
+    def keep(self, keys: Iterable[bytes]) -> None:
+        """Save what the view sees of these keys. The transaction calls this before it writes them."""
+        replaced = self._replaced
+        for key in keys:
+            if key not in replaced:
+                replaced[key] = self.written(key)
+
+    def is_changed(self, key: bytes) -> bool:
+        """Tell whether the transaction has written `key` since the view was opened."""
+        if key in self._replaced:
+            return True
+        return key in self.transaction.writes and self.written(key) is None
+
+    def written(self, key: bytes) -> Write | None:
+        buffer = self._buffer
+        if buffer is None:
+            return None
+        if key in self._replaced:
+            return self._replaced[key]
+        return buffer.get_older(key, self._spilled_count) if type(buffer) is SpilledWrites else buffer.get(key)
+
+    def get(self, key: bytes) -> bytes | None:
+        if self._buffer is not None and (written := self.written(key)) is not None:
+            return written[0] or None
+        if self.serializable:
+            self.transaction.note_read(key)
+        return self.store.get(key, self.snapshot)
+
+    def may_have_written(self, low: bytes, high: bytes) -> bool:
+        return self._buffer is not None and self.transaction.may_have_written(low, high)
+
+    def scan(self, low: bytes, high: bytes, *, reverse: bool = False) -> AnyScan | MergedScan:
+        if self.serializable:
+            self.transaction.note_range(low, high)
+        scan: AnyScan | MergedScan = self.store.scan(low, high, self.snapshot, reverse=reverse)
+        buffer = self._buffer
+        if buffer is None:
+            return scan
+        if type(buffer) is SpilledWrites:
+            scan = buffer.over(scan, low, high, self._spilled_count, reverse=reverse)
+        if next(self.transaction.written_keys(low, high), None) is None:
+            return scan
+        return MergedScan(scan, _BufferScan(self, low, high, reverse=reverse), reverse=reverse)
+
+
+class _BufferScan:
+    """The writes in memory that a view sees in a range of keys, in chunks. Deletions have the value b""."""
+
+    __slots__ = ("_high", "_low", "_reverse", "_view", "done")
+
+    def __init__(self, view: StatementView, low: bytes, high: bytes, *, reverse: bool) -> None:
+        self._view = view
+        self._low = low
+        self._high = high
+        self._reverse = reverse
+        self.done = False
+
+    def fetch(self, limit: int) -> list[tuple[bytes, bytes]]:
+        """Like `storage.mvcc.scans.Scan.fetch`."""
+        view = self._view
+        # The sorted keys change between two calls, so an iterator over them cannot be kept.
+        keys = list(islice(view.transaction.written_keys(self._low, self._high, reverse=self._reverse), limit + 1))
+        if len(keys) <= limit:
+            self.done = True
+        elif self._reverse:
+            self._high = keys.pop() + b"\0"
+        else:
+            self._low = keys.pop()
+        pairs = zip(keys, map(view.written, keys), strict=True)
+        return [(key, write[0]) for key, write in pairs if write is not None]

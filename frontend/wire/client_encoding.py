@@ -1,0 +1,163 @@
+"""A client that does not speak UTF-8: what is text in its messages becomes UTF-8 when they come, and what is text in ours its character
+set when they go.
+
+Values are none of this module's business, because a message does not tell their types. They are translated where these are known: parameters
+in session/state/prepared.py, rows in session/state/replies.py, COPY in session/commands/copy.py.
+"""
+
+from __future__ import annotations
+
+from struct import Struct
+from typing import Protocol
+
+from frontend.types.encodings import Recoder
+from frontend.wire.codec import messages
+from frontend.wire.session_contract import Session
+
+_HEADER = Struct("!cI").unpack_from
+_FRAME = Struct("!cI").pack
+_FIXED_COLUMN_BYTES = 18  # of RowDescription, behind a column's name
+
+
+class Channel(Protocol):
+    """What stands between a connection and its transport: TLS, a translation, or both."""
+
+    @property
+    def closed_by_peer(self) -> bool: ...
+    def receive(self, data: bytes) -> bytes: ...
+    def encrypt(self, data: bytes) -> bytes: ...
+    def outgoing(self) -> bytes: ...
+    def close_notify(self) -> bytes: ...
+
+
+_QUERY, _PARSE, _BIND, _EXECUTE, _SYNC, _DESCRIBE, _CLOSE, _COPY_FAIL = b"QPBESDCf"
+_STRINGS = {
+    **dict.fromkeys((_QUERY, _EXECUTE, _COPY_FAIL), (0, 1)),
+    **dict.fromkeys((_PARSE, _BIND), (0, 2)),
+    **dict.fromkeys((_DESCRIBE, _CLOSE), (1, 1)),
+}
+"""Of a client's message: where its strings begin, and how many there are."""
+
+
+def _to_server(recoder: Recoder, kind: int, body: bytes) -> bytes:
+    """The body of a client's message, its strings in UTF-8. What is wrong with its form is for its reader to say."""
+    if kind not in _STRINGS:
+        return body
+    start, count = _STRINGS[kind]
+    end = start
+    for _ in range(count):
+        end = body.find(0, end) + 1
+        if not end:
+            return body
+    strings = [recoder.to_server(text) for text in body[start : end - 1].split(b"\0")]
+    return b"".join((body[:start], b"\0".join(strings), body[end - 1 :]))
+
+
+def handle_translated(session: Session, recoder: Recoder, kind: int, body: bytes) -> bool:
+    """Give a message of such a client to its session, as `PostgresConnection._dispatch` does; False: it is none of the usual ones."""
+    body = _to_server(recoder, kind, body)
+    if kind == _QUERY:
+        session.query(messages.parse_string(body))
+    elif kind == _PARSE:
+        session.parse(*messages.parse_parse(body))
+    elif kind == _BIND:
+        session.bind(*messages.parse_bind(body))
+    elif kind == _EXECUTE:
+        session.execute(*messages.parse_execute(body))
+    elif kind == _SYNC:
+        messages.parse_empty(body)
+        session.sync()
+    elif kind == _DESCRIBE:
+        target, name = messages.parse_target(body, "DESCRIBE")
+        if target == "S":
+            session.describe_statement(name)
+        else:
+            session.describe_portal(name)
+    else:
+        return False
+    return True
+
+
+class TranslatedChannel:
+    """Translates the messages that go to the client, on their way to `inner` (TLS), if there is one."""
+
+    def __init__(self, recoder: Recoder, inner: Channel | None) -> None:
+        self.inner = inner
+        self._recoder = recoder
+        self._held = b""  # the beginning of a message that is to be translated as a whole
+        self._passing = 0  # so many bytes belong to a message that is not translated
+
+    @property
+    def closed_by_peer(self) -> bool:
+        """See TlsChannel."""
+        return self.inner is not None and self.inner.closed_by_peer
+
+    def receive(self, data: bytes) -> bytes:
+        """See TlsChannel. What the client sends is translated one message at a time, by `handle_translated`."""
+        return data if self.inner is None else self.inner.receive(data)
+
+    def outgoing(self) -> bytes:
+        """See TlsChannel."""
+        return b"" if self.inner is None else self.inner.outgoing()
+
+    def close_notify(self) -> bytes:
+        """See TlsChannel."""
+        return b"" if self.inner is None else self.inner.close_notify()
+
+    def encrypt(self, data: bytes) -> bytes:
+        """The messages as the client reads them, and as `inner` sends them."""
+        data = self._translated(data)
+        return data if self.inner is None else self.inner.encrypt(data)
+
+    def _translated(self, data: bytes) -> bytes:
+        data = self._held + data
+        size = len(data)
+        position = self._passing
+        done = 0
+        parts: list[bytes] = []
+        while position + 5 <= size:
+            kind, length = _HEADER(data, position)
+            end = position + 1 + length
+            if kind in b"TENSA":
+                if end > size:
+                    break
+                body = self._body(kind, data[position + 5 : end])
+                parts += (data[done:position], _FRAME(kind, len(body) + 4), body)
+                done = end
+            position = end
+        if position < size:
+            self._held, self._passing = data[position:], 0
+            parts.append(data[done:position])
+        else:
+            self._held, self._passing = b"", position - size
+            parts.append(data[done:])
+        return b"".join(parts)
+
+    def _body(self, kind: bytes, body: bytes) -> bytes:
+        """Of RowDescription, NotificationResponse, or one that has nothing but texts."""
+        if body.isascii():
+            return body
+        translate = self._recoder.to_client_in_any_case
+        if kind == b"A":
+            return body[:4] + translate(body[4:])
+        if kind != b"T":
+            return translate(body)
+        parts = [body[:2]]
+        position = 2
+        while position < len(body):
+            end = body.index(0, position)
+            parts += (translate(body[position:end]), body[end : end + 1 + _FIXED_COLUMN_BYTES])
+            position = end + 1 + _FIXED_COLUMN_BYTES
+        return b"".join(parts)
+
+
+def copy_data_to_client(recoder: Recoder, data: bytes) -> bytes:
+    """CopyData messages of text, one or more and whole, as the client reads them."""
+    parts: list[bytes] = []
+    position = 0
+    while position < len(data):
+        _, length = _HEADER(data, position)
+        body = recoder.to_client(data[position + 5 : position + 1 + length])
+        parts += (_FRAME(b"d", len(body) + 4), body)
+        position += 1 + length
+    return b"".join(parts)

@@ -1,0 +1,184 @@
+"""Goal: the loop that serves all sessions makes no large value, and every other process does.
+
+Method: functions that can make a large value from small arguments are called with the guard on and off. The sizes follow from the
+arguments, and the bound is `VALUE_BYTES_MAX`. With BOREAL_SOAK=1 every function that there is gets arguments that would make it grow, so
+that a new one without a size rule is found.
+"""
+
+from __future__ import annotations
+
+import itertools
+import os
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from frontend.builtin import procs
+from frontend.builtin.registry import AGGREGATES, SCALARS
+from frontend.errors import SqlError
+from frontend.evaluation import large_values
+from frontend.sql import functions
+from frontend.sql.functions import size_limits, strings
+from frontend.types import oids
+from frontend.types.registry import type_by_oid
+from tests.frontend.sql.functions.comparison import CONTEXT, Argument, ours
+
+functions.load()
+
+
+@pytest.fixture
+def serving_loop() -> Iterator[None]:
+    large_values.guard_loop()
+    try:
+        yield
+    finally:
+        large_values.release_loop()
+
+
+@pytest.mark.usefixtures("serving_loop")
+def test_the_bound_itself_is_allowed_and_what_is_above_raises() -> None:
+    large_values.heavy(large_values.VALUE_BYTES_MAX)
+    with pytest.raises(large_values.Heavy) as raised:
+        large_values.heavy(large_values.VALUE_BYTES_MAX + 1)
+    assert raised.value.size_bytes == large_values.VALUE_BYTES_MAX + 1
+
+
+@pytest.mark.usefixtures("serving_loop")
+def test_numbers_above_a_thousand_digits_are_heavy() -> None:
+    large_values.heavy_digits(1000)
+    with pytest.raises(large_values.Heavy):
+        large_values.heavy_digits(1100)
+
+
+@pytest.mark.usefixtures("serving_loop")
+def test_a_handler_for_errors_does_not_take_it_for_one() -> None:
+    with pytest.raises(large_values.Heavy):
+        try:
+            strings.repeat("x", 900_000_000)
+        except Exception:
+            pytest.fail("Heavy was taken for an error")
+
+
+def test_elsewhere_large_values_are_made() -> None:
+    assert len(strings.repeat("ab", 1 << 20)) == 2 << 20
+
+
+_TEXT = "x" * 2000
+_HALF = "x" * 600_000
+GROWING: list[tuple[str, tuple[Argument, ...]]] = [
+    ("repeat(text,int4)", ("ab", "600000")),
+    ("textcat(text,text)", (_HALF, _HALF)),
+    ("byteacat(bytea,bytea)", (_HALF, _HALF)),
+    ("jsonb_concat(jsonb,jsonb)", (f'["{_HALF}"]', f'["{_HALF}"]')),
+    ("array_cat(anycompatiblearray,anycompatiblearray)", (("_int4", f"{{{'1,' * 69999}1}}"),) * 2),
+    ("lpad(text,int4,text)", ("x", "2000000", "ab")),
+    ("rpad(text,int4)", ("x", "2000000")),
+    ("replace(text,text,text)", (_TEXT, "x", _TEXT)),
+    ("regexp_replace(text,text,text,text)", (_TEXT, "x", _TEXT, "g")),
+    ("format(text,any)", ("%2000000s", ("text", "x"))),
+    ("bpchar(bpchar,int4,bool)", ("x", "2000000", "t")),
+    ("array_fill(anyelement,_int4)", (("int4", "1"), "{1000,1000}")),
+    ("factorial(int8)", ("1000",)),
+    ("power(numeric,numeric)", ("10", "5000")),
+    ("exp(numeric)", ("5000",)),
+    ("numeric_mul(numeric,numeric)", ("9" * 900, "9" * 900)),
+    ("sqrt(numeric)", ("9" * 3000,)),
+    ("jsonb_pretty(jsonb)", (f"[{', '.join(['1'] * 200_000)}]",)),
+]
+
+
+@pytest.mark.parametrize(("signature", "arguments"), GROWING, ids=[signature for signature, _ in GROWING])
+def test_what_grows_is_asked_before(signature: str, arguments: tuple[Argument, ...]) -> None:
+    """In the serving loop it is left; elsewhere it is made."""
+    returns = "_int4" if "array" in signature else None
+    made = ours(signature, arguments, returns)
+    assert isinstance(made, str)
+    large_values.guard_loop()
+    try:
+        with pytest.raises(large_values.Heavy):
+            ours(signature, arguments, returns)
+    finally:
+        large_values.release_loop()
+
+
+@pytest.mark.usefixtures("serving_loop")
+@pytest.mark.parametrize(
+    "signature",
+    ["string_agg(text,text)", "array_agg(anynonarray)", "json_agg(anyelement)", "jsonb_object_agg(any,any)"],
+)
+def test_aggregates_are_asked_when_they_join(signature: str) -> None:
+    implementation = AGGREGATES[signature]
+    keywords: dict[str, Any] = {"argument_types": (oids.TEXT, oids.TEXT), "result_type": oids.TEXT}
+    state = implementation.create(
+        *([CONTEXT] if implementation.context else []), **(keywords if implementation.typed else {})
+    )
+    row = ("x" * 10, ", ")[: signature.count(",") + 1]
+    for _ in range(150_000):
+        state.add(*row)
+    with pytest.raises(large_values.Heavy):
+        state.result()
+
+
+def test_postgresqls_limit() -> None:
+    with pytest.raises(SqlError) as raised:
+        size_limits.limited(1 << 30)
+    assert raised.value.sqlstate == "54000"
+
+
+_ARRAY = "{" + ",".join([_TEXT] * 20) + "}"
+_DOCUMENT = "[" + ",".join(["1"] * 5000) + "]"
+_LARGE: dict[str, list[Argument]] = {
+    "text": ["%3000000s", "9" * 3000, _TEXT, "1e5000"],
+    "bpchar": [_TEXT],
+    "name": ["x"],
+    "char": ["x"],
+    "bytea": ["\\x" + "00" * 20000],
+    "int4": ["3000000", "1000"],
+    "int8": ["3000000", "1000"],
+    "numeric": ["1e900", "20000", "9" * 900, "1.5"],
+    "float8": ["1e300"],
+    "bool": ["t"],
+    "json": [_DOCUMENT],
+    "jsonb": [_DOCUMENT],
+    "interval": ["1 day"],
+    "_text": [_ARRAY],
+    "_int4": ["{3000000}"],
+    "anyarray": [("_text", _ARRAY)],
+    "anycompatiblearray": [("_text", _ARRAY)],
+    "anyelement": [("text", _TEXT)],
+    "anynonarray": [("text", _TEXT)],
+    "anycompatible": [("text", _TEXT)],
+    "any": [("text", _TEXT)],
+}
+_TRIES_MAX = 12
+
+
+@pytest.mark.skipif(not os.environ.get("BOREAL_SOAK"), reason="BOREAL_SOAK=1 runs it")
+@pytest.mark.timeout(1200)
+@pytest.mark.usefixtures("serving_loop")
+def test_no_function_makes_a_large_value_unasked() -> None:
+    """Every scalar function, with some of all combinations of arguments of which one or the other would make it grow."""
+    called, unasked = 0, set()
+    for signature in SCALARS:
+        proc = procs.proc_by_signature(signature)
+        if proc is None or SCALARS[signature].blocking:
+            continue
+        choices = [_LARGE.get(type_by_oid(oid).name) for oid in proc.argument_types]
+        if not choices or None in choices:
+            continue
+        called += 1
+        for arguments in itertools.islice(itertools.product(*[choice or [] for choice in choices]), _TRIES_MAX):
+            try:
+                made = ours(signature, arguments)
+            except (
+                large_values.Heavy,
+                TypeError,
+                AssertionError,
+            ):  # asked; or a polymorphic function that these types do not fit
+                continue
+            given = sum(len(argument if isinstance(argument, str) else str(argument)) for argument in arguments)
+            if isinstance(made, str) and len(made) > large_values.VALUE_BYTES_MAX + 2 * given:
+                unasked.add(signature)
+    assert called > 500
+    assert not unasked

@@ -1,0 +1,552 @@
+"""Long and heavy statements run in copies of the node, and nobody can tell by their answers.
+
+Goal: while one session's statement takes its time, others are served; it ends at once when it is to end; and what it returns,
+writes, draws and sets is what it would be in the node. Method: a real process whose statements leave it (a) when they prove heavy,
+(b) always, in the soak only. Expected values are computed here, or follow from SQL.
+
+`HEAVY` is a regular expression that backtracks 1.6^n times for its back reference: one call into C, which nothing interrupts but `kill -9`.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import socket
+import threading
+import time
+import urllib.request
+from collections.abc import Callable, Generator, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from pathlib import Path
+from unittest.mock import Mock
+
+import psycopg
+import pytest
+from psycopg import errors, pq
+
+from frontend.offload import offloadable
+from frontend.offload import worker_pool as offload_copies
+from frontend.offload.tasks import TICK
+from frontend.offload.worker_pool import Copies
+from frontend.sql.executor.state import Sleep
+from tests.server import Server
+from tests.soak import soak
+
+pytestmark = pytest.mark.xdist_group("offload")  # one node for all of them
+
+HEAVY = r"(repeat('a', {}) || 'b') ~ '^(a|aa)+(x?)\2$'"
+SHORT = HEAVY.format(24)
+ENDLESS = HEAVY.format(100)
+ENDED_SECONDS_MAX = 60.0
+"""`ENDLESS` would take for ever; other tests may hold the cores."""
+
+WAIT_SHARE_MAX = 0.8
+"""Of a statement's time another session may wait so much at once. Where the statement does not give way, it is nearly all."""
+
+Connection = psycopg.Connection[tuple[object, ...]]
+
+
+SOAK = bool(os.environ.get("BOREAL_SOAK"))
+
+
+@pytest.fixture(scope="module", params=["12", "0"] if SOAK else ["12"], ids=["when_heavy", "always"][: 1 + SOAK])
+def node(request: pytest.FixtureRequest) -> Iterator[Server]:
+    with Server(slice_ms_max=request.param, copy_bytes_max=str(400 << 20)) as server:
+        yield server
+
+
+@pytest.fixture
+def connection(node: Server) -> Iterator[Connection]:
+    with node.connect() as connection:
+        connection.execute("drop table if exists t")
+        connection.execute("create table t (a int primary key, b text, n serial)")
+        connection.execute("insert into t (a, b) select i, 'row' from generate_series(1, 10) i")
+        yield connection
+
+
+def metric(node: Server, name: str) -> float:
+    with urllib.request.urlopen(f"http://127.0.0.1:{node.http_port}/metrics") as answer:
+        lines = answer.read().decode().splitlines()
+    return float(next(line.split()[1] for line in lines if line.startswith(f"{name} ")))
+
+
+def wait_until(holds: Callable[[], bool]) -> None:
+    deadline = time.monotonic() + ENDED_SECONDS_MAX
+    while not holds():
+        assert time.monotonic() < deadline
+        time.sleep(0.01)
+
+
+def copies_of(node: Server) -> list[int]:
+    assert node.process is not None
+    children = Path(f"/proc/{node.process.pid}/task/{node.process.pid}/children").read_text().split()
+    return [int(child) for child in children]
+
+
+def longest_wait_share(node: Server, probe: Connection, run: Callable[[], object]) -> float:
+    """The longest that another session's point read took while something ran, as a part of the time that it ran. Only as long as the node
+    itself worked meanwhile: others may have the processors."""
+    probe.execute("select b from t where a = 1")
+    began = asked = time.monotonic()
+    before = node.busy_seconds
+    longest = 0.0
+    with ThreadPoolExecutor(1) as thread:
+        running = thread.submit(run)
+        while not running.done():
+            probe.execute("select b from t where a = 1")
+            answered, busy = time.monotonic(), node.busy_seconds
+            longest = max(longest, min(answered - asked, busy - before))
+            asked, before = answered, busy
+    running.result()  # raises what it has raised
+    return longest / (asked - began)
+
+
+# ── others are served ───────────────────────────────────────────────────────────────────────────────────────────────
+
+
+@pytest.mark.parametrize("prepared", [False, True], ids=["simple", "extended"])
+def test_others_are_served_while_a_statement_does_not_give_way(
+    node: Server, connection: Connection, prepared: bool
+) -> None:
+    with node.connect() as probe, node.connect(prepare_threshold=0 if prepared else None) as hostile:
+
+        def run() -> None:
+            with pytest.raises(errors.QueryCanceled):
+                hostile.execute(
+                    f"select {ENDLESS}, %s::int" if prepared else f"select {ENDLESS}", (1,) if prepared else None
+                )
+
+        thread = threading.Thread(target=run)
+        thread.start()
+        wait_until(lambda: metric(node, "boreal_copies") >= 1)
+        for number in range(20):
+            probe.execute("update t set b = %s where a = 1", (str(number),))
+            assert probe.execute("select b from t where a = 1").fetchall() == [(str(number),)]
+        assert thread.is_alive()
+        hostile.cancel()
+        thread.join(ENDED_SECONDS_MAX)
+        assert not thread.is_alive()
+        wait_until(lambda: not copies_of(node))
+        assert hostile.execute("select 1").fetchone() == (1,)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "explain analyze select {}",
+        "copy (select {}) to stdout",
+        "execute endless",
+        "create table made as select {} as is_found",
+        "declare c no scroll cursor with hold for select {}",
+        "alter table t add check (a = 1 or {})",
+    ],
+    ids=lambda text: text.split()[0],
+)
+def test_others_are_served_while_a_command_does_not_give_way(node: Server, connection: Connection, text: str) -> None:
+    with node.connect() as probe:
+        connection.execute(f"prepare endless as select {ENDLESS}")
+        connection.execute("set statement_timeout = 500")
+
+        def run() -> None:
+            with pytest.raises(errors.QueryCanceled, match="statement timeout"), connection.cursor() as cursor:
+                if text.startswith("copy"):
+                    with cursor.copy(text.format(ENDLESS)) as rows:
+                        rows.read()
+                else:
+                    cursor.execute(text.format(ENDLESS))
+
+        assert longest_wait_share(node, probe, run) < WAIT_SHARE_MAX
+
+
+def test_a_prepared_statement_that_waits_and_proves_heavy_is_answered_whole(
+    node: Server, connection: Connection
+) -> None:
+    """The node has no value of the new sequence yet, so the statement waits for one before it turns out heavy."""
+    connection.execute("drop table if exists drawing")
+    connection.execute("create table drawing (n serial, found boolean)")
+    insert = f"insert into drawing (found) values ({HEAVY.format('%s::int')}) returning n, found"
+    assert connection.execute(insert, (24,), prepare=True).fetchall() == [(1, False)]
+
+
+# ── the end ─────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def test_statement_timeout_ends_it(node: Server, connection: Connection) -> None:
+    connection.execute("set statement_timeout = 200")
+    with pytest.raises(errors.QueryCanceled, match="statement timeout"):
+        connection.execute(f"select {ENDLESS}")
+    with pytest.raises(errors.QueryCanceled, match="statement timeout"):
+        connection.execute(f"select {ENDLESS} from t where a = %s", (1,))
+    wait_until(lambda: not copies_of(node))
+
+
+def test_it_ends_when_its_client_is_gone(node: Server) -> None:
+    client = node.connect()
+    client.pgconn.send_query(f"select {ENDLESS}".encode())
+    wait_until(lambda: bool(copies_of(node)))
+    with socket.socket(fileno=os.dup(client.fileno())) as connected:
+        connected.shutdown(socket.SHUT_RDWR)
+    wait_until(lambda: not copies_of(node))
+    client.close()
+
+
+def test_what_the_kernel_ends_is_an_error_for_one_client(node: Server, connection: Connection) -> None:
+    connection.pgconn.send_query(f"select {ENDLESS}".encode())
+
+    def is_answered() -> bool:
+        for copy in copies_of(node):
+            with suppress(ProcessLookupError):  # it was killed a moment ago
+                os.kill(copy, signal.SIGKILL)
+        connection.pgconn.consume_input()
+        return not connection.pgconn.is_busy()
+
+    wait_until(is_answered)
+    result = connection.pgconn.get_result()
+    assert result is not None
+    assert result.error_field(psycopg.pq.DiagnosticField.SQLSTATE) == b"53200"
+    while connection.pgconn.get_result():
+        pass
+    assert connection.execute("select count(*) from t").fetchone() == (10,)
+
+
+def test_its_memory_is_bounded(connection: Connection) -> None:
+    assert connection.execute("select length(repeat('x', 10000000))").fetchone() == (10_000_000,)
+    with pytest.raises(errors.OutOfMemory):
+        connection.execute("select length(repeat('x', 500000000))")
+
+
+# ── its answers ─────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def test_a_large_result_is_complete(connection: Connection) -> None:
+    rows = connection.execute(f"select i, i * 2, 'text ' || i from generate_series(1, 30000) i where not {SHORT}")
+    assert rows.fetchall() == [(number, number * 2, f"text {number}") for number in range(1, 30_001)]
+
+
+def test_writes_and_savepoints(node: Server, connection: Connection) -> None:
+    def changed() -> object:
+        return connection.execute("select a, b from t where b <> 'row' order by a").fetchall()
+
+    connection.execute("begin")
+    connection.execute("insert into t (a, b) values (100, 'before')")
+    connection.execute("savepoint s")
+    connection.execute(f"update t set b = 'twice' where a in (1, 100) and not {SHORT}")
+    connection.execute(f"delete from t where a = 2 and not {SHORT}")
+    assert changed() == [(1, "twice"), (100, "twice")]
+    connection.execute("rollback to s")
+    assert changed() == [(100, "before")]
+    assert connection.execute("select count(*) from t").fetchone() == (11,)
+    connection.execute(f"update t set b = 'kept' where a = 3 and not {SHORT}")
+    connection.execute("commit")
+    with node.connect() as other:
+        assert other.execute("select a, b from t where b <> 'row' order by a").fetchall() == [
+            (3, "kept"),
+            (100, "before"),
+        ]
+
+
+def test_what_a_serializable_transaction_has_read_there_is_checked(node: Server, connection: Connection) -> None:
+    """What it reads in so many places is remembered by fewer."""
+    connection.execute("create table if not exists read_there (a int primary key)")
+    connection.execute("truncate read_there")
+    connection.execute("insert into read_there select generate_series(1, 200)")
+    connection.execute("begin isolation level serializable")
+    for number in range(3):
+        connection.execute("select count(*) from t where a between %s and 5", (number,))
+    filler = "/* " + "x" * 20_000 + " */"
+    counted = "select count(*) from read_there where a between i and i + 1"
+    assert connection.execute(f"select sum(({counted})) from generate_series(1, 100) i {filler}").fetchone() == (200,)
+    with node.connect() as other:
+        other.execute("delete from read_there where a = 50")
+    connection.execute("insert into t (a) values (99)")
+    with pytest.raises(errors.SerializationFailure):
+        connection.execute("commit")
+
+
+def test_what_only_one_may_do_is_done_by_the_node(connection: Connection) -> None:
+    drawn = connection.execute(
+        f"insert into t (a, b) select i, 'new' from generate_series(100, 199) i where not {SHORT} returning n"
+    ).fetchall()
+    assert len({*drawn, *connection.execute("select n from t where a <= 10").fetchall()}) == 110
+    assert connection.execute("select currval('t_n_seq') = max(n), lastval() = max(n) from t").fetchone() == (
+        True,
+        True,
+    )
+    connection.execute(f"select set_config('application_name', 'set ' || ({SHORT})::text, false)")
+    assert connection.execute("show application_name").fetchone() == ("set false",)
+    assert connection.info.parameter_status("application_name") == "set false"
+    connection.execute("create table if not exists keyless (x int)")
+    connection.execute(f"insert into keyless select 1 from generate_series(1, 50) where not {SHORT}")
+    connection.execute("insert into keyless values (2)")
+    connection.execute(f"insert into keyless select 3 from generate_series(1, 50) where not {SHORT}")
+    assert connection.execute("select count(*) from keyless").fetchone() == (101,)
+    connection.execute("drop table keyless")
+
+
+def test_what_all_read_is_made_once(node: Server, connection: Connection) -> None:
+    """The system catalogue of a large schema: a copy that makes its rows would leave nothing to the next statement."""
+    columns = ", ".join([f"c{number} int" for number in range(1600)])
+    connection.execute("".join([f"create table if not exists wide_{number} ({columns});" for number in range(3)]))
+    query = "select count(*) from pg_attribute where attrelid = 'wide_1'::regclass and attnum > 0"
+    assert connection.execute(query).fetchone() == (1600,)
+    before = metric(node, "boreal_copies_made_total")
+    for _ in range(3):
+        assert connection.execute(query).fetchone() == (1600,)
+    assert metric(node, "boreal_copies_made_total") == before
+    connection.execute("".join([f"drop table wide_{number};" for number in range(3)]))
+
+
+def test_sequences_go_on_behind_what_was_used(connection: Connection) -> None:
+    """Copies take many values at once, and return what is left, whether they succeed or fail."""
+    connection.execute("drop sequence if exists s")
+    connection.execute("create sequence s increment -2 maxvalue 0 start 0")
+    drawn = connection.execute(
+        "select nextval('s'), (a + 1) / a from t, generate_series(1, 3000) where a < 10"
+    ).fetchall()
+    assert [value for value, _ in drawn] == list(range(0, -2 * 27_000, -2))
+    assert connection.execute("select currval('s'), lastval(), nextval('s')").fetchone() == (-53_998, -53_998, -54_000)
+    with pytest.raises(errors.DivisionByZero):
+        connection.execute("select 1 / (nextval('s') + 60000) from generate_series(1, 30000)")
+    assert connection.execute("select currval('s'), nextval('s')").fetchone() == (-60_000, -60_002)
+    mixed = "select case i when 900 then setval('s', -100) else nextval('s') end from generate_series(1, 1000) i"
+    assert connection.execute(mixed).fetchall()[-1] == (-300,)
+    assert connection.execute("select nextval('s')").fetchone() == (-302,)
+
+
+def test_identity_columns_need_no_right_to_their_sequence(node: Server, connection: Connection) -> None:
+    connection.execute("create table if not exists numbered (id int generated always as identity, v int)")
+    with suppress(errors.DuplicateObject):
+        connection.execute("create role writer login")
+    connection.execute("grant insert on numbered to writer")
+    with psycopg.connect(node.dsn.replace("user=postgres", "user=writer"), autocommit=True) as writer:
+        assert writer.execute("insert into numbered (v) select 1 from generate_series(1, 30000)").rowcount == 30_000
+
+
+def test_sessions_are_ended_by_the_node(node: Server, connection: Connection) -> None:
+    other = node.connect()
+    ended = f"select pg_terminate_backend(%s, 5000) where not {SHORT}"
+    assert connection.execute(ended, (other.info.backend_pid,)).fetchone() == (True,)
+    with pytest.raises(errors.AdminShutdown):
+        other.execute("select 1")
+    itself = node.connect()
+    with pytest.raises(errors.AdminShutdown):
+        itself.execute(f"select pg_terminate_backend(pg_backend_pid()) where not {SHORT}")
+    with pytest.raises(errors.QueryCanceled):
+        connection.execute(f"select pg_cancel_backend(pg_backend_pid()) where not {SHORT}")
+    wait_until(lambda: not copies_of(node))
+
+
+def test_time_chance_and_notices_are_the_sessions(connection: Connection) -> None:
+    connection.execute("begin")
+    (first,) = connection.execute(f"select now() where not {SHORT}").fetchall()
+    assert connection.execute("select now()").fetchall() == [first]
+    connection.execute("commit")
+    numbers = []
+    for condition in (SHORT, "false"):
+        connection.execute("select setseed(0.5)")
+        numbers.append([connection.execute(f"select random() where not {condition}").fetchone() for _ in range(2)])
+        numbers[-1].append(connection.execute("select random()").fetchone())
+    assert numbers[0] == numbers[1]
+
+
+def test_errors_come_with_all_their_fields(connection: Connection) -> None:
+    with pytest.raises(errors.UniqueViolation) as raised:
+        connection.execute(f"insert into t (a) select 1 where not {SHORT}")
+    assert raised.value.diag.constraint_name == "t_pkey"
+    assert raised.value.diag.table_name == "t"
+    assert "(a)=(1)" in (raised.value.diag.message_detail or "")
+    assert connection.execute("select count(*) from t").fetchone() == (10,)
+
+
+# ── texts that take long to read ────────────────────────────────────────────────────────────────────────────────────
+
+
+def test_large_texts(node: Server, connection: Connection) -> None:
+    made = metric(node, "boreal_copies_made_total")
+    values = ", ".join([f"({number} {'+-'[number % 2]} 0, 'x')" for number in range(1000, 2000)])  # rows of two forms
+    assert connection.execute(f"insert into t (a, b) values {values}").rowcount == 1000
+    assert metric(node, "boreal_copies_made_total") > made
+    filler = "/* " + "x" * 20_000 + " */"
+    connection.execute(
+        f"begin isolation level serializable; {filler} delete from t where a > 1500; commit; delete from t"
+    )
+    assert connection.execute("select count(*) from t").fetchone() == (0,)
+    with pytest.raises(errors.UndefinedColumn) as raised:
+        connection.execute(f"select 1; {filler} select nope")
+    assert raised.value.diag.statement_position == str(len(f"select 1; {filler} select ") + 1)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "select %s::int where 5 in (" + ", ".join(["12345"] * 40_000) + ")",
+        "select %s::int from " + " natural join ".join(f"t t{number}" for number in range(30)),
+        "select "
+        + ", ".join(f"coalesce(a, {each}) * {each} + length(b)" for each in range(1500 if SOAK else 400))
+        + " from t where a = %s",
+    ],
+    ids=["long text", "many joins", "many columns"],
+)
+def test_others_are_served_while_a_statement_is_prepared(node: Server, connection: Connection, text: str) -> None:
+    with node.connect(prepare_threshold=0) as hostile, node.connect() as probe:
+        assert longest_wait_share(node, probe, lambda: hostile.execute(text, (1,))) < WAIT_SHARE_MAX
+
+
+def test_preparing_a_statement_can_be_cancelled(connection: Connection) -> None:
+    joins = " natural join ".join(f"t t{number}" for number in range(60))
+    connection.execute("set statement_timeout = 100")
+    with pytest.raises(errors.QueryCanceled, match="statement timeout"):
+        connection.execute(f"select %s::int from {joins}", (1,))
+    connection.execute("reset statement_timeout")
+    assert connection.execute("select count(*) from t where a <> %s", (1,)).fetchone() == (9,)
+
+
+def test_others_are_served_while_parameters_are_read(node: Server, connection: Connection) -> None:
+    numbers = "{" + ",".join(["1"] * 200_000) + "}"
+    with node.connect(prepare_threshold=0) as client, node.connect() as probe:
+        cursor = client.cursor()
+        assert (
+            longest_wait_share(node, probe, lambda: cursor.execute("select cardinality(%s::int[])", (numbers,)))
+            < WAIT_SHARE_MAX
+        )
+        assert cursor.fetchone() == (200_000,)
+
+
+@soak
+def test_texts_too_long_to_keep_their_plans(node: Server, connection: Connection) -> None:
+    filler = "/* " + "x" * (1 << 20) + " */"
+    made = metric(node, "boreal_copies_made_total")
+    sql = f"select {filler} a, b from t where a = %s"
+    assert connection.execute(sql, (1,), prepare=True).fetchall() == [(1, "row")]
+    assert connection.execute(sql, (2,), prepare=True).fetchall() == [(2, "row")]
+    assert metric(node, "boreal_copies_made_total") >= made + 3  # to prepare it, and for each execution
+    changed = connection.execute(f"update t set b = %s {filler} where a < 3 returning a", ("new",), binary=True)
+    assert changed.fetchall() == [(1,), (2,)]
+    with node.connect() as other:
+        other.execute("alter table t alter b type varchar")
+    with pytest.raises(errors.FeatureNotSupported, match="cached plan must not change result type"):
+        connection.execute(sql, (2,), prepare=True)
+    connection.execute(f"create table if not exists long as select {filler} %s::int as a", (1,))
+    connection.execute("drop table long")
+    with pytest.raises(errors.UndefinedColumn) as raised:
+        connection.execute(f"select {filler} nope, %s::int", (1,))
+    assert raised.value.diag.statement_position == str(len(f"select {filler} ") + 1)
+    client = connection.pgconn
+    assert client.prepare(b"long", f"select {filler} a from t order by a".encode()).status == pq.ExecStatus.COMMAND_OK
+    description = client.describe_prepared(b"long")
+    assert [description.fname(number) for number in range(description.nfields)] == [b"a"]
+    assert connection.execute("execute long").fetchall() == [(number,) for number in range(1, 11)]
+
+
+def test_a_copy_that_cannot_read_is_made_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    """As when another thread held RocksDB's lock in the middle of the fork."""
+    monkeypatch.setattr(
+        offload_copies, "ALIVE_SECONDS", 1.0
+    )  # a copy that has not run yet by then is believed to be well
+    lock = threading.Lock()
+    lock.acquire()
+
+    class HeldView:
+        forks = 0
+
+        def prepare_copy(self) -> None:
+            self.forks += 1
+
+        def try_read(self) -> None:
+            if self.forks < 3:
+                lock.acquire()
+
+    view = HeldView()
+    copies = Copies(1)
+    process, way, _ = copies._fork(view)  # type: ignore[arg-type]
+    if not process:
+        os._exit(0)
+    assert os.waitpid(process, 0) == (process, 0)
+    way.close()
+    assert (view.forks, copies.hung) == (3, 2)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("begin", ["begin", "begin isolation level repeatable read"])
+def test_a_statement_writes_more_than_a_copy_may_keep(begin: str) -> None:
+    """It begins again in the node: once, and without what the copy has written."""
+    settings = {"copy_bytes_max": str(32 << 20), "transaction_memory_bytes": str(1 << 20)}
+    with Server(slice_ms_max="0", **settings) as node, node.connect() as connection:
+        connection.execute("create table t (a int primary key, b text)")
+        connection.execute(begin)
+        connection.execute("insert into t values (0, 'before')")
+        made = metric(node, "boreal_copies_made_total")
+        connection.execute("insert into t select i, repeat('x', 4000) from generate_series(1, 20000) i")
+        assert metric(node, "boreal_copies_made_total") == made + 1
+        returned = connection.execute("update t set b = 'y' where a < 2000 returning a").fetchall()
+        assert sorted(returned) == [(number,) for number in range(2000)]
+        assert metric(node, "boreal_copies_made_total") == made + 2
+        # Where rows are sent as they come, the statement has to stay in its copy: none may come twice.
+        returned = connection.execute("update t set b = repeat('z', 4000) where a > 18000 returning a").fetchall()
+        assert sorted(returned) == [(number,) for number in range(18001, 20001)]
+        connection.execute("commit")
+        assert connection.execute("select count(*), sum(length(b)) from t").fetchall() == [(20001, 2000 + 18001 * 4000)]
+
+
+def test_work_is_not_left_to_a_copy_while_it_waits(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The verdict, or the turn at a lock, comes to the node."""
+    monkeypatch.setattr(offloadable, "WORK_SECONDS_MAX", -1.0)
+    session = Mock()
+    session.copies.always = session.block.transaction.stays_in_node = False
+    session.block.transaction.writes = {}
+    session.copies.fork.return_value.follow.return_value = iter(["from the copy"])
+    signals = [Sleep(1.0), Sleep(1.0), TICK, TICK]
+    assert list(offloadable.carried(session, (signal for signal in signals))) == [*signals[:3], "from the copy"]
+
+
+def test_work_is_measured_in_cpu_time() -> None:
+    """Waiting for a core looks like this to the wall clock."""
+
+    def work() -> Generator[object, None, None]:
+        for _ in range(3):
+            time.sleep(offloadable.WORK_SECONDS_MAX)
+            yield TICK
+
+    session = Mock()
+    session.copies.always = session.block.transaction.stays_in_node = False
+    session.block.transaction.writes = {}
+    assert list(offloadable.carried(session, work())) == [TICK] * 3
+    session.copies.fork.assert_not_called()
+
+
+def test_no_role_occupies_all_workers() -> None:
+    sleeping = b"select length(repeat('x', 2000000 + g)), pg_sleep(600) from generate_series(1, 1) g"
+    long_text = f"select 7 where 7 in ({', '.join(map(str, range(3500)))})"
+    waits = "select count(*) from pg_stat_activity where usename = 'greedy' and wait_event = 'ForkedWorker'"
+    with Server(copies_max="2") as server, server.connect() as connection:
+        connection.execute("create role greedy login; set statement_timeout = '30s'")
+        greedy = [server.connect(user="greedy") for _ in range(3)]
+        for each in greedy[:2]:
+            each.pgconn.send_query(sleeping)
+        wait_until(lambda: len(copies_of(server)) == 2)
+        greedy[2].pgconn.send_query(long_text.encode())  # it is first in the queue
+        assert connection.execute(long_text).fetchall() == [(7,)]
+        wait_until(lambda: connection.execute(waits).fetchone() == (2,))
+        for each in greedy[:2]:
+            each.close()
+        result = greedy[2].pgconn.get_result()
+        assert result is not None
+        assert result.get_value(0, 0) == b"7"
+        greedy[2].close()
+
+
+def test_a_worker_that_waits_for_a_lock_leaves_its_place_to_the_holder() -> None:
+    long_text = f"select 7 where 7 in ({', '.join(map(str, range(3500)))})"
+    waiters = "select count(*) from pg_locks where locktype = 'advisory' and not granted"
+    with Server(copies_max="2") as server, server.connect() as holder, server.connect() as waiter:
+        holder.execute("set statement_timeout = '30s'; select pg_advisory_lock(1)")
+        waiter.pgconn.send_query(long_text.replace("select 7", "select pg_advisory_lock(1)").encode())
+        wait_until(lambda: holder.execute(waiters).fetchone() == (1,))
+        assert copies_of(server)
+        assert holder.execute(long_text).fetchall() == [(7,)]
+        holder.execute("select pg_advisory_unlock(1)")
+        result = waiter.pgconn.get_result()
+        assert result is not None
+        assert result.ntuples == 1
+        waiter.close()

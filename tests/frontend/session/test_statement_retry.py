@@ -1,0 +1,421 @@
+"""Statements that wait for another session, message by message, and what is left when sessions end at any moment.
+
+Goal: a statement that had to wait is answered as PostgreSQL answers it, once and whole, whatever messages it came in; and nobody waits for a session that has
+ended. Method: one session holds something while the messages are sent, and lets go when the other waits; the transcripts of both servers must be equal.
+Then many sessions that never retry are cancelled, terminated and left at random: after that no lock is there, and what was committed is right.
+"""
+
+from __future__ import annotations
+
+import itertools
+import os
+import random
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
+
+import psycopg
+import pytest
+
+from tests.frontend.session.test_protocol import (
+    COPY_DONE,
+    FIXTURE,
+    SCHEMA,
+    SYNC,
+    bind,
+    copy_data,
+    describe,
+    execute,
+    parse,
+    query,
+    readable,
+    run,
+)
+from tests.frontend.wire.serving import RawClient, closing_raw
+from tests.oracle import Oracle
+from tests.server import Server
+
+SOAK = bool(os.environ.get("BOREAL_SOAK"))
+Connection = psycopg.Connection[tuple[object, ...]]
+
+_BEGIN = query("begin")
+_ALL_FOR_UPDATE = parse("select a, b from t order by a for update") + bind() + describe()
+
+CASES: dict[str, tuple[str, int, tuple[bytes, ...]]] = {
+    "fetched in pieces": (
+        "update t set b = 'new' where a = 4",
+        3,
+        (_BEGIN, _ALL_FOR_UPDATE, execute(2), execute(2), execute(2), SYNC, query("commit")),
+    ),
+    "fetched in pieces by a plan that is out of date": (
+        "alter table t add column d int default 7",
+        3,
+        (_BEGIN, _ALL_FOR_UPDATE, execute(2), execute(2), execute(2), SYNC, query("commit")),
+    ),
+    "the second of a pipeline": (
+        "update t set c = 0 where a = 2",
+        1,
+        (run("update t set c = 9 where a = 1"), run("update t set c = c + 1 where a = 2 returning c"), SYNC),
+    ),
+    "the last of a pipeline fails": (
+        "update t set c = 0 where a = 2",
+        2,
+        (
+            run("update t set c = c + 1 where a = 2"),
+            run("select 1 / (a - a) from t"),
+            SYNC,
+            query("select * from t order by a"),
+        ),
+    ),
+    "prepared, and the table has changed": (
+        "alter table t add column d int default 7",
+        3,
+        (
+            parse("insert into t (a, b) values ($1, 'x') returning a", "p"),
+            SYNC,
+            *(bind("8", name="p"), execute(), SYNC),
+            query("select * from t order by a"),
+        ),
+    ),
+    "copy in, and the table has changed": (
+        "alter table t add column d int default 7",
+        2,
+        (
+            query("copy t (a, b) from stdin"),
+            copy_data("8\tx\n") + copy_data("9\ty\n") + COPY_DONE,
+            query("select * from t order by a"),
+        ),
+    ),
+    "copy in of a key that another inserts": (
+        "insert into t values (9, 'first')",
+        2,
+        (
+            query("copy t (a, b) from stdin"),
+            copy_data("8\tx\n") + copy_data("9\ty\n") + COPY_DONE,
+            query("select * from t order by a"),
+        ),
+    ),
+    "a definition tells its notice once, and the next one its own": (
+        "update t set c = 0 where a = 2",
+        2,
+        (
+            query("alter table t add column if not exists a int, add column d int"),
+            query("alter table t add column if not exists a int"),
+        ),
+    ),
+    "a block tells equal notices as often as it raises them": (
+        "update t set c = 0 where a = 2",
+        1,
+        (query("do $$ begin raise notice 'x'; raise notice 'x'; update t set c = 1; raise notice 'x'; end $$"),),
+    ),
+    "copy out of what is updated": (
+        "update t set c = 0 where a = 2",
+        2,
+        (query("copy (update t set c = c + 1 returning a, c) to stdout"), query("select * from t order by a")),
+    ),
+}
+"""What the other session does and holds; how many ReadyForQuery come; the messages."""
+
+_WAITS = "update t set c = 1"
+_SESSION_CHANGES = {
+    "a setting": "set_config('my.tenant', current_setting('my.tenant') || '+', false)",
+    "the role": "current_user || set_config('role', 'pg_write_all_data', true)",
+    "currval": "currval('s') + lastval() + 0 * nextval('s')",
+    "a lock that is given back": "pg_advisory_unlock(1)",
+    "a lock that is had twice": "pg_advisory_unlock(2)",
+    "a lock that is new": "pg_try_advisory_lock(3)",
+    "a lock that is taken and given back": "pg_try_advisory_lock(1) and pg_advisory_unlock(1)",
+    "all locks": "pg_advisory_unlock(2) || pg_advisory_unlock_all()::text",
+}
+_SESSION_BEFORE = query(
+    "set my.tenant = 'a'; prepare before as select 1; create sequence s; "
+    "select nextval('s'), pg_advisory_lock(1), pg_advisory_lock(2), pg_advisory_lock(2)"
+)
+_SESSION_AFTER = query(
+    "select * from e order by a; select current_setting('my.tenant'); select name from pg_prepared_statements order by 1; "
+    "set client_min_messages = error; select k, pg_advisory_unlock(k), pg_advisory_unlock(k) from generate_series(1, 3) k"
+)
+for _name, _change in _SESSION_CHANGES.items():
+    _text = f"with x as materialized (select {_change} as v) update t set b = v::text from x where a = 2 returning b"
+    CASES[f"changes {_name}"] = ("update t set c = 0 where a = 2", 3, (_SESSION_BEFORE, query(_text), _SESSION_AFTER))
+    CASES[f"changes {_name}, in a transaction"] = (
+        "update t set c = 0 where a = 2",
+        5,
+        (_SESSION_BEFORE, _BEGIN, run(_text), SYNC, query("commit"), _SESSION_AFTER),
+    )
+_APPENDS = "set_config('my.tenant', current_setting('my.tenant') || '+', false)"
+CASES |= {
+    "a bounded statement changes a setting": (
+        "update t set c = 0 where a = 2",
+        3,
+        (
+            _SESSION_BEFORE,
+            run(f"insert into t values (2, {_APPENDS}) on conflict (a) do update set b = excluded.b returning b"),
+            SYNC,
+            _SESSION_AFTER,
+        ),
+    ),
+    "a block sees what the holder of its advisory lock has committed": (
+        "select pg_advisory_xact_lock(9); insert into e values (1, 'first'); create table made (a int)",
+        2,
+        (
+            query(
+                "do $$ begin perform pg_advisory_xact_lock(9); insert into e select max(a) + 1, 'second' from e; "
+                "perform from made; alter table e alter a type bigint; end $$"
+            ),
+            query("select * from e order by a"),
+        ),
+    ),
+    "a migration that another has begun": (
+        "alter table t drop constraint if exists k",
+        1,
+        (
+            query(
+                "do $$ begin alter table t drop constraint if exists k; alter table t add constraint k check (a > 0); end $$"
+            ),
+        ),
+    ),
+    "a block does nothing twice": (
+        "update t set c = 0 where a = 2",
+        3,
+        (
+            _SESSION_BEFORE,
+            query(
+                "do $$ begin raise notice '%', setval('s', nextval('s') + 100); insert into e select count(*), 'once' from e; "
+                f"lock e; {_WAITS}; end $$"
+            ),
+            query("select *, nextval('s') from e"),
+        ),
+    ),
+    "a definition that reads the table, behind a write": (
+        "update t set c = 0 where a = 2",
+        4,
+        (_BEGIN, query("insert into e values (1)"), query("alter table t alter c type float8"), query("commit")),
+    ),
+}
+
+
+def _answers(dsn: str, address: tuple[str, int] | str, held: str, ready_count: int, parts: tuple[bytes, ...]) -> object:
+    with psycopg.connect(dsn, autocommit=True) as observer, psycopg.connect(dsn) as holder:
+        observer.execute(FIXTURE, prepare=False)
+        holder.execute(f"set search_path = {SCHEMA}")
+        holder.commit()
+        with closing_raw(RawClient.to(address)) as client:
+            greeting = client.start(search_path=SCHEMA)
+            process = next(int.from_bytes(body[:4]) for kind, body in greeting if kind == b"K")
+            holder.execute(held)
+            client.send(*parts)
+            while observer.execute("select pg_blocking_pids(%s) = '{}'", (process,)).fetchone() == (True,):
+                time.sleep(0.001)
+            holder.commit()
+            answers = [readable(kind, body) for kind, body in client.read_until_ready(ready_count)]
+        observer.execute(f"drop schema {SCHEMA} cascade")
+        return answers
+
+
+@pytest.mark.parametrize("name", CASES)
+def test_a_statement_that_has_waited_is_answered_once(boreal: Server, oracle: Oracle, name: str) -> None:
+    expected = _answers(oracle.dsn, f"{oracle.directory}/.s.PGSQL.5432", *CASES[name])
+    assert _answers(boreal.dsn, ("127.0.0.1", boreal.port), *CASES[name]) == expected
+
+
+_RANDOM_BEFORE = query(
+    "create table log (at text, said text); create table many (i int, j int); "
+    "insert into many select g, g from generate_series(1, 700) g; create table below (a int references e deferrable); "
+    f"grant usage on schema {SCHEMA} to public; grant all on t, e, log, many, below, s to public"
+)
+_RANDOM_STEPS = (
+    "set my.tenant = 'b{n}'",
+    "set local my.tenant = 'c{n}'",
+    "reset my.tenant",
+    "set local role pg_monitor",
+    "reset role",
+    "insert into log values ('{at}', current_setting('my.tenant') || current_user)",
+    "insert into log values ('{at}', pg_advisory_unlock({n}))",
+    "perform pg_advisory_lock({n})",
+    "perform pg_advisory_xact_lock({n})",
+    "perform pg_advisory_unlock_all()",
+    "execute 'prepare p{n} as select 1'",
+    "execute 'deallocate before'",
+    "set constraints all deferred",
+    "set constraints all immediate",
+    "insert into below values ({n}); insert into e values ({n}) on conflict do nothing",
+    "create index on many (j)",
+    "create unique index on many (i)",
+    "alter table many add primary key (j)",
+    "cluster many using many_pkey",
+    "alter table many alter j type bigint",
+    "insert into many values ({n}, -{n})",
+    "update many set j = j + 1000 where i = {n}",
+    "delete from many where j = {n}",
+    "insert into log select '{at}', count(*) from many where i = {n} or j = {n}",
+    "lock log",
+    "lock e in row exclusive mode",
+    "insert into log values ('{at}', nextval('s'))",
+    "raise 'undone'",
+)
+_RANDOM_AFTER = query(
+    "select * from log order by at, said; select count(*), sum(i), sum(j) from many; table below order by a"
+)
+
+
+@pytest.mark.parametrize("seed", range(1000 if SOAK else 15))
+def test_random_blocks_that_wait(boreal: Server, oracle: Oracle, seed: int) -> None:
+    """Each statement of a DO finds session and tables as those before it have left them."""
+    choose = random.Random(seed)
+    groups = []
+    for at in range(6):
+        steps = [step.format(at=at, n=choose.randint(1, 3)) for step in choose.choices(_RANDOM_STEPS, k=3)]
+        groups.append(
+            f"begin {'; '.join(steps)}; exception when others then insert into log values ('{at}', 'failed'); end;"
+        )
+    groups.insert(choose.randint(1, len(groups)), f"{_WAITS};")
+    text = f"do $$ begin set client_min_messages = error; {' '.join(groups)} reset role; end $$"
+    block = choose.choice([query(text), run(text) + SYNC, query(f"begin; {text}; commit")])
+    case = "update t set c = 0 where a = 2", 5, (_SESSION_BEFORE, _RANDOM_BEFORE, block, _RANDOM_AFTER, _SESSION_AFTER)
+    expected = _answers(oracle.dsn, f"{oracle.directory}/.s.PGSQL.5432", *case)
+    assert _answers(boreal.dsn, ("127.0.0.1", boreal.port), *case) == expected, text
+
+
+def test_a_handler_catches_a_lock_timeout(boreal: Server, oracle: Oracle) -> None:
+    """As migrations do that must not wait for long."""
+    body = "do $$ begin insert into e values (1, 'tried'); {}; exception when lock_not_available then insert into e values (2, 'caught'); end $$"
+    for dsn in (oracle.dsn, boreal.dsn):
+        with psycopg.connect(dsn, autocommit=True) as waiter, psycopg.connect(dsn) as holder:
+            waiter.execute(f"{FIXTURE}; set search_path = {SCHEMA}; set lock_timeout = 20", prepare=False)
+            holder.execute(f"update {SCHEMA}.t set c = 0 where a = 2")
+            for statement in ("update t set c = 1", "alter table t add column d int", "lock t in share mode"):
+                waiter.execute(body.format(statement).encode())
+                assert waiter.execute("delete from e returning *").fetchall() == [(2, "caught")], statement
+            holder.rollback()
+            waiter.execute(f"reset lock_timeout; drop schema {SCHEMA} cascade")
+
+
+def test_what_a_statement_has_locked_while_it_waits(boreal: Server, oracle: Oracle) -> None:
+    """Its advisory lock stays with it, and what a handler has undone is free again."""
+    statements = {
+        "with x as materialized (select pg_advisory_xact_lock(9)) update t set c = 1 from x": "select pg_try_advisory_xact_lock(9)",
+        f"do $$ begin {_WAITS}; raise 'undone'; exception when others then null; end $$": "select 1",
+    }
+    for dsn, (statement, probe) in itertools.product((oracle.dsn, boreal.dsn), statements.items()):
+        connect = partial(psycopg.connect, dsn, autocommit=True, options=f"-c search_path={SCHEMA}")
+        with connect() as waiter, connect() as holder, ThreadPoolExecutor() as pool:
+            holder.execute(FIXTURE, prepare=False)
+            holder.execute("begin; update t set c = 0 where a = 2")
+            waited = pool.submit(waiter.execute, f"begin; {statement}".encode())
+            while holder.execute("select pg_blocking_pids(%s)", (waiter.info.backend_pid,)).fetchone() == ([],):
+                time.sleep(0.001)
+            found = holder.execute(probe.encode()).fetchone()
+            holder.execute("commit")
+            waited.result()
+            if statement.startswith("do"):
+                holder.execute("select from t for update nowait")
+            else:
+                assert found == (False,)
+            waiter.execute(f"rollback; drop schema {SCHEMA} cascade")
+
+
+@pytest.mark.parametrize("undone", ["create index on t (c)", "alter table t alter c type float8"])
+def test_a_definition_that_was_rolled_back_is_in_nobodys_way(boreal: Server, undone: str) -> None:
+    with boreal.connect() as first, boreal.connect() as second:
+        first.execute(f"{FIXTURE}; set search_path = {SCHEMA}", prepare=False)
+        first.execute(f"begin; savepoint s; {undone}; rollback to s; insert into e values (1)".encode())
+        second.execute(f"update {SCHEMA}.t set c = 0")
+        first.execute("commit")
+        assert first.execute("select count(*) from e").fetchone() == (1,)
+        first.execute(f"drop schema {SCHEMA} cascade")
+
+
+def test_a_table_lock_that_was_not_waited_for_is_nobodys(boreal: Server) -> None:
+    with boreal.connect() as holder, boreal.connect() as waiter:
+        holder.execute(FIXTURE, prepare=False)
+        holder.execute(f"begin; lock {SCHEMA}.t in share update exclusive mode")
+        with pytest.raises(psycopg.errors.QueryCanceled):
+            waiter.execute(f"set statement_timeout = 100; begin; lock {SCHEMA}.t")
+        holder.execute("commit")
+        holder.execute(f"begin; lock {SCHEMA}.t nowait; drop schema {SCHEMA} cascade; commit")
+
+
+# ── ends at any moment ─────────────────────────────────────────────────────────────────────────────────────────────
+
+SESSIONS = 6
+STRESS_SECONDS = 120.0 if SOAK else 2.0
+ACCOUNTS = 4
+EXPECTED = {"40P01", "55P03", "57014", "57P01", "23503", "23505", "25P02"}
+"""What PostgreSQL may say to such sessions."""
+
+
+class _Worker:
+    """Moves money between accounts, with all that takes claims."""
+
+    def __init__(self, server: Server, seed: int, end: float) -> None:
+        self._server = server
+        self._random = random.Random(seed)
+        self._end = end
+        self.process = 0
+        self.unexpected: list[str] = []
+
+    def run(self) -> None:
+        while time.monotonic() < self._end:
+            connection = self._server.connect()
+            self.process = connection.info.backend_pid
+            try:
+                while time.monotonic() < self._end:
+                    try:
+                        self._transfer(connection)
+                    except psycopg.Error as error:
+                        if error.sqlstate is not None and error.sqlstate not in EXPECTED:
+                            self.unexpected.append(f"{error.sqlstate} {error}")
+                        connection.rollback()  # raises where the session is gone
+                    if self._random.random() < 0.05:
+                        break
+            except psycopg.Error:
+                pass
+            with suppress(psycopg.Error):
+                if self._random.random() < 0.5:  # leaves while the statement is under way
+                    connection.pgconn.send_query(b"begin; update account set v = v + 1000; update account set v = 0")
+            connection.close()
+
+    def _transfer(self, connection: Connection) -> None:
+        choose = self._random
+        source, target = choose.choices(range(ACCOUNTS), k=2)
+        connection.execute(f"set lock_timeout = {choose.choice((0, 0, 20))}")
+        with connection.transaction():
+            connection.execute("update account set v = v - 1 where id = %s", (source,))
+            with suppress(psycopg.errors.UniqueViolation, psycopg.errors.ForeignKeyViolation), connection.transaction():
+                connection.execute("insert into entry values (%s, %s)", (choose.randrange(50), source))
+            if choose.random() < 0.2:
+                connection.execute("select * from account order by id for update")
+            if choose.random() < 0.1:
+                connection.execute("delete from entry")
+            connection.execute("update account set v = v + 1 where id = %s", (target,))
+
+
+@pytest.mark.parametrize("slice_ms", ["12", "0"] if SOAK else ["12"])
+def test_nobody_waits_for_a_session_that_has_ended(slice_ms: str) -> None:
+    with Server(slice_ms_max=slice_ms) as server, server.connect() as observer:
+        observer.execute("create table account (id int primary key, v int)")
+        observer.execute("create table entry (id int primary key, account int references account)")
+        observer.execute(f"insert into account select i, 100 from generate_series(0, {ACCOUNTS - 1}) i")
+        end = time.monotonic() + STRESS_SECONDS
+        workers = [_Worker(server, seed, end) for seed in range(SESSIONS)]
+        threads = [threading.Thread(target=worker.run) for worker in workers]
+        for thread in threads:
+            thread.start()
+        choose = random.Random(SESSIONS)
+        while time.monotonic() < end:
+            stop = choose.choice(("pg_cancel_backend", "pg_cancel_backend", "pg_terminate_backend"))
+            observer.execute(f"select {stop}(%s)", (choose.choice(workers).process,))
+            time.sleep(choose.random() * 0.02)
+        for thread in threads:
+            thread.join(60)
+            assert not thread.is_alive(), observer.execute("select * from pg_locks").fetchall()
+        assert not [each for worker in workers for each in worker.unexpected]
+        # Who has left is still being let go of; whoever waited for a claim that nobody has would wait for ever.
+        observer.execute("set lock_timeout = '30s'")
+        observer.execute("select * from account for update")
+        assert observer.execute("select sum(v), count(*) from account").fetchone() == (100 * ACCOUNTS, ACCOUNTS)
+        observer.execute("alter table entry add column w int")
+        assert observer.execute("select * from pg_locks where pid <> pg_backend_pid()").fetchall() == []

@@ -1,0 +1,50 @@
+"""CREATE DATABASE … TEMPLATE gives every object another number, and must find all places where one stands.
+
+Method: every field of a record that is a number is either known to be an OID of the same database, or listed here. What copies then do is compared with
+PostgreSQL in tests/compat/test_databases.py.
+"""
+
+from __future__ import annotations
+
+import types
+import typing
+from typing import Any
+
+import msgspec
+
+from frontend.sql.ddl.templates import OID_FIELDS
+from storage.catalog.objects import CatalogObject, Database, DefaultAcl, Role
+
+NOT_OF_THE_DATABASE = {"acl", "collation", "database", "difference", "operator_class", "owner", "role", "roles"}
+"""OIDs of roles and of what is built in, and of databases."""
+NUMBERS = {
+    "cache", "columns", "first", "foreign_columns", "generation", "include", "increment", "index_id", "maximum", "minimum", "next_index_id", "number",
+    "on_delete_columns", "owned_by_column", "row_key", "start", "statistics_target", "storage", "typmod", "version",
+}  # fmt: skip
+
+
+def numeric_fields(kind: Any, seen: set[Any]) -> set[str]:
+    """Names of fields with whole numbers, in a record and in what is in it."""
+    found: set[str] = set()
+    if kind in seen:
+        return found
+    seen.add(kind)
+    for name, hint in typing.get_type_hints(kind).items():
+        parts = [hint]
+        while parts:
+            part = parts.pop()
+            if part is int:
+                found.add(name)
+            elif isinstance(part, type) and issubclass(part, msgspec.Struct):
+                found |= numeric_fields(part, seen)
+            elif typing.get_origin(part) in (tuple, dict, typing.Union, types.UnionType):
+                parts += typing.get_args(part)
+    return found
+
+
+def test_every_number_is_known() -> None:
+    seen: set[Any] = {Role, Database}
+    kinds = [kind for kind in typing.get_args(CatalogObject) if kind not in seen]
+    found = set().union(*[numeric_fields(kind, seen) for kind in (*kinds, DefaultAcl)])
+    assert found - OID_FIELDS - NOT_OF_THE_DATABASE == NUMBERS
+    assert not OID_FIELDS - found

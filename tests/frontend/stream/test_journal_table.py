@@ -1,0 +1,329 @@
+"""sys.journal and sys.conflicts: who changed what and when, and who lost to whom.
+
+Goal: rows are what the statements did, whatever is asked for and wherever the statement runs; conditions spare work and change no answer; a role gets
+nothing that it may not read. Method: real nodes, one whose statements run in copies of itself; each answer under conditions is compared with the
+same conditions on all rows.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import random
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, cast
+
+import psycopg
+import pytest
+from psycopg import errors
+
+from frontend.access.privileges import Principal
+from frontend.evaluation.context import Context
+from frontend.evaluation.system_information import JournalColumn, JournalRange
+from frontend.stream.journal_table import History
+from journal.log.lookup import some_records
+from storage.catalog.objects import BOOTSTRAP_ROLE_OID, Catalog
+from tests.frontend.stream.test_decoder import Journal
+from tests.server import Server
+
+SOAK = bool(os.environ.get("BOREAL_SOAK"))
+"""What can runs in copies of the node, too."""
+Connection = psycopg.Connection[Any]
+
+CHANGES = """
+create table accounts (id int primary key, owner text, balance numeric(10,2), secret text)
+create table plain (a int, b timestamptz)
+insert into accounts values (1, 'alice', 10.50, 's1'), (2, 'bob', 20, 's2')
+insert into plain values (1, '2026-01-31 12:00Z')
+update accounts set balance = balance - 1 where id = 1
+update accounts set id = 3 where id = 2
+begin; delete from accounts where id = 3; insert into plain values (2, null); commit
+alter table accounts rename column owner to holder
+insert into accounts values (4, 'carol', 0, 's4')
+alter table accounts rename to customers
+update customers set holder = 'Carol' where id = 4
+truncate plain
+create table gone (x int)
+insert into gone values (1)
+drop table gone
+insert into plain select g from generate_series(1, 3000) g
+insert into customers select g, 'many' from generate_series(100, 200) g
+"""
+
+
+def run(connection: Connection, statements: str) -> None:
+    for statement in statements.strip().splitlines():
+        connection.execute(statement.encode())
+
+
+def rows(connection: Connection, sql: str, *parameters: object) -> list[tuple[Any, ...]]:
+    return connection.execute(sql.encode(), parameters or None).fetchall()
+
+
+@pytest.fixture(scope="module", params=["12", "0"] if SOAK else ["12"], ids=["here", "in_copies"][: 1 + SOAK])
+def node(request: pytest.FixtureRequest) -> Iterator[Server]:
+    with Server(slice_ms_max=request.param) as server:
+        with server.connect() as connection:
+            connection.execute('set boreal.metadata = \'{"why": "test"}\'')
+            connection.execute("set application_name = 'bank'")
+            run(connection, CHANGES)
+        yield server
+
+
+@pytest.fixture
+def connection(node: Server) -> Iterator[Connection]:
+    with node.connect() as connection:
+        yield connection
+
+
+def test_changes_as_they_were(connection: Connection) -> None:
+    """By the names of their time, with the row before and after."""
+    found = rows(
+        connection,
+        'select "table", operation, key, before, after from sys.journal '
+        "where \"table\" in ('accounts', 'customers') and (key ->> 'id')::int < 100 order by position, lsn",
+    )
+    alice = {"id": 1, "owner": "alice", "balance": 10.5, "secret": "s1"}
+    bob = {"id": 2, "owner": "bob", "balance": 20, "secret": "s2"}
+    carol = {"id": 4, "holder": "carol", "balance": 0, "secret": "s4"}
+    assert found == [
+        ("accounts", "insert", {"id": 1}, None, alice),
+        ("accounts", "insert", {"id": 2}, None, bob),
+        ("accounts", "update", {"id": 1}, alice, alice | {"balance": 9.5}),
+        ("accounts", "delete", {"id": 2}, bob, None),
+        ("accounts", "insert", {"id": 3}, None, bob | {"id": 3}),
+        ("accounts", "delete", {"id": 3}, bob | {"id": 3}, None),
+        ("accounts", "insert", {"id": 4}, None, carol),
+        ("customers", "update", {"id": 4}, carol, carol | {"holder": "Carol"}),
+    ]
+
+
+def test_who_and_why(connection: Connection) -> None:
+    found = rows(connection, "select distinct username, application, metadata, node, schema from sys.journal")
+    assert found == [("postgres", "bank", {"why": "test"}, 1, "public")]
+    txid = rows(connection, "select txid from sys.journal order by position desc limit 1")[0][0]
+    assert rows(connection, "select sys.transaction_status(%s)", txid) == [("committed",)]
+
+
+def test_truncate_and_what_was_dropped(connection: Connection) -> None:
+    assert rows(connection, "select key, before, after from sys.journal where operation = 'truncate'") == [
+        (None, None, None)
+    ]
+    assert rows(connection, "select after from sys.journal where \"table\" = 'gone'") == [({"x": 1},)]
+
+
+CONDITIONS = (
+    "position > {0}",
+    "position between {0} and {1}",
+    "{1} >= position",
+    "position = {0}",
+    "position in ({0}, {1}, null)",
+    "position = any(array[{0}, {1}]::bigint[])",
+    "position > null",
+    "committed_at > (select at from moments where position = {0})",
+    "committed_at <= (select at from moments where position = {0})",
+    "lsn >= (select lsn from moments where position = {0})",
+    "lsn < (select lsn from moments where position = {1})",
+    "\"table\" = 'plain'",
+    "\"table\" in ('accounts', 'customers')",
+    "\"table\" = 'nothing'",
+    "schema = 'public'",
+    "schema <> 'public'",
+    "operation = 'insert'",
+)
+
+
+def test_conditions_change_no_answer(connection: Connection) -> None:
+    """Compared with the same conditions on a table that has all rows."""
+    connection.execute("drop table if exists everything, moments")
+    connection.execute(
+        'create table everything as select position, lsn, committed_at, schema, "table", operation, key from sys.journal'
+    )
+    connection.execute(
+        "create table moments as select position, min(committed_at) as at, min(lsn) as lsn from everything group by position"
+    )
+    last = rows(connection, "select max(position) from moments")[0][0]
+    draw = random.Random(7)
+    for _ in range(40):
+        low, high = sorted([draw.randint(1, last), draw.randint(1, last)])
+        chosen = " and ".join(draw.sample(CONDITIONS, draw.randint(1, 3))).format(low, high)
+        counted = f"select count(*), min(lsn), max(lsn), count(key), max(key ->> 'id') from {{}} where position <= {last} and {chosen}"
+        assert rows(connection, counted.format("sys.journal")) == rows(connection, counted.format("everything")), chosen
+        latest = f"select position from {{}} where position <= {last} and {chosen} order by position desc limit 3"
+        assert rows(connection, latest.format("sys.journal")) == rows(connection, latest.format("everything")), chosen
+    connection.execute("drop table everything, moments")
+
+
+def test_it_is_read_at_the_transactions_snapshot(node: Server, connection: Connection) -> None:
+    position = rows(connection, "select max(position) from sys.journal")[0][0]
+    assert (
+        rows(connection, f"select max(position) from sys.journal as of position {position - 2}")[0][0] <= position - 2
+    )
+    with node.connect() as other:
+        connection.execute("begin isolation level repeatable read")
+        before = rows(connection, "select count(*), max(position) from sys.journal")
+        other.execute("update customers set secret = 'later' where id = 1")
+        assert rows(connection, "select count(*), max(position) from sys.journal") == before
+        connection.execute("commit")
+        assert rows(connection, "select max(position) from sys.journal")[0][0] > before[0][1]
+
+
+def test_a_long_reading_can_be_cancelled(connection: Connection) -> None:
+    connection.execute("set statement_timeout = 300")
+    with pytest.raises(errors.QueryCanceled):
+        connection.execute("select count(*) from sys.journal a, sys.journal b, sys.journal c where a.after = b.after")
+
+
+def test_rights(node: Server, connection: Connection) -> None:
+    """Columns that a role may not SELECT are left out; tables that it may not read whole are not there."""
+    run(
+        connection,
+        """
+        create role auditor login
+        create role everybody login in role pg_read_all_data, pg_read_all_history
+        create table secured (id int primary key)
+        alter table secured enable row level security
+        grant select, history on secured to auditor
+        insert into secured values (1)
+        """,
+    )
+    connection.execute("set role auditor")
+    assert rows(connection, "select count(*) from sys.journal") == [(0,)]
+    connection.execute("reset role")
+    connection.execute("grant select (id, holder), history on customers to auditor")
+    connection.execute("set role auditor")
+    assert rows(connection, 'select distinct "table" from sys.journal order by 1') == [("accounts",), ("customers",)]
+    assert rows(
+        connection,
+        "select key, before, after from sys.journal where \"table\" = 'customers' and operation = 'update' order by position limit 1",
+    ) == [({"id": 4}, {"id": 4, "holder": "carol"}, {"id": 4, "holder": "Carol"})]
+    connection.execute("reset role")
+    connection.execute("revoke select (id) on customers from auditor")
+    connection.execute("set role auditor")
+    assert rows(
+        connection,
+        "select key, after from sys.journal where \"table\" = 'customers' and operation = 'update' order by position limit 1",
+    ) == [(None, {"holder": "Carol"})]
+    connection.execute("reset role")
+    connection.execute("set role everybody")
+    tables = {name for (name,) in rows(connection, 'select distinct "table" from sys.journal')}
+    assert {"accounts", "customers", "plain"} <= tables
+    assert not tables & {"gone", "secured"}
+    connection.execute("reset role")
+    run(connection, "drop table secured\ndrop owned by auditor, everybody\ndrop role auditor, everybody")
+
+
+def test_conflicts(node: Server, connection: Connection) -> None:
+    connection.execute("create table hot (id int primary key, n int)")
+    connection.execute("insert into hot values (1, 0)")
+    connection.execute("create role watcher in role pg_monitor")
+    connection.execute("create role nobody")
+    with node.connect(application_name="slow") as loser, node.connect(application_name="fast") as winner:
+        loser.execute("begin isolation level repeatable read")
+        txid = rows(loser, "select txid_current()")[0][0]
+        loser.execute("update hot set n = 1")
+        winner.execute("update hot set n = 2")
+        with pytest.raises(errors.SerializationFailure):
+            loser.execute("commit")
+        won = rows(winner, "select max(txid) from sys.journal where \"table\" = 'hot' and operation = 'update'")[0][0]
+    query = 'select kind, isolation, "table", key, txid, username, application, winner_txid, winner_username, winner_application from sys.conflicts where txid = %s'
+    expected = ("row", "repeatable read", "hot", {"id": 1}, txid, "postgres", "slow", won, "postgres", "fast")
+    assert rows(connection, query, txid) == [expected]
+    connection.execute("set role watcher")
+    assert rows(connection, query, txid) == [(*expected[:3], None, *expected[4:])]
+    connection.execute("set role nobody")
+    assert rows(connection, query, txid) == []
+    connection.execute("reset role")
+    run(connection, "drop table hot\ndrop role watcher\ndrop role nobody")
+
+
+def test_the_oldest_position(connection: Connection) -> None:
+    assert rows(connection, "select sys.oldest_position()") == [(1,)]
+
+
+def test_large_transactions(connection: Connection) -> None:
+    """They come in parts, of which only the first says that there is a new table."""
+    connection.execute("create table big as select g as n from generate_series(1, 12000) g")
+    wanted = "from sys.journal where \"table\" = 'big'"
+    assert rows(connection, f"select count(*), sum((after ->> 'n')::int) {wanted}") == [(12000, 72_006_000)]
+    assert rows(connection, f"select count(distinct lsn) {wanted}") == [(12000,)]
+    latest = f"select after {wanted} order by position desc limit 1"
+    assert rows(connection, latest) == [({"n": 1},)]
+
+
+class _Superuser:
+    """Whose settings and rights count."""
+
+    time_zone = "UTC"
+    extra_float_digits = 1
+
+    def __init__(self, catalog: Catalog) -> None:
+        self.catalog = catalog
+        self.principal = Principal(catalog, BOOTSTRAP_ROLE_OID)
+
+
+def _forgotten(directory: Path, changes: str) -> list[tuple[Any, ...]]:
+    """(operation, key, before) of the changes to `customers`, when the view has removed all old versions."""
+    server = Server(directory)
+    server.start()
+    with server.connect() as connection:
+        run(connection, changes)
+    server.stop()
+    journal = Journal(server.data)
+    try:
+        last = journal.log.commit_ts
+        while journal.view.collect(last - 1):
+            pass
+        assert journal.view.horizon > 0
+        everything = (0, 2**64)
+        wanted = JournalRange(everything, everything, everything, None, frozenset({"customers"}))
+        history = History(
+            journal.view,
+            lambda position, place: some_records(journal.log, position, place),
+            cast(Context, _Superuser(journal.view.catalogs.first)),
+            wanted,
+            frozenset(JournalColumn),
+        )
+        batches = history.batches(1, journal.log.position, is_reversed=False)
+        found = [row for batch in batches for row in batch]
+        return [(row[JournalColumn.OPERATION], row[JournalColumn.KEY], row[JournalColumn.BEFORE]) for row in found]
+    finally:
+        journal.close()
+
+
+LATE_KEY = """
+create table customers (region text, id int, note text)
+insert into customers select 'r', g from generate_series(1, 6) g
+alter table customers add primary key (region, id)
+update customers set id = 10 where id = 1
+begin; update customers set note = 'x' where id = 3; insert into customers values ('r', 7); delete from customers where id in (2, 3, 7); commit
+begin; delete from customers where id = 4; insert into customers values ('r', 4); commit
+insert into customers values ('r', 11)
+"""
+
+
+@pytest.mark.long
+def test_deleted_rows_are_told_by_a_primary_key_that_came_after_them(tmp_path: Path) -> None:
+    """Such rows are not stored under their key, so that it is found elsewhere in the event."""
+    told = [
+        (operation, json.loads(key)["id"]) for operation, key, _ in _forgotten(tmp_path, LATE_KEY) if key is not None
+    ]
+    assert told[-7:] == [
+        ("delete", 1), ("insert", 10), ("delete", 2), ("delete", 3), ("delete", 4), ("insert", 4), ("insert", 11),
+    ]  # fmt: skip
+
+
+def test_what_the_view_has_forgotten(tmp_path: Path) -> None:
+    """The event log may be kept for longer than old versions of rows. Then it is still told who changed what, without the rows before."""
+    told = _forgotten(tmp_path, CHANGES)
+    assert told[:8] == [
+        ("insert", '{"id": 1}', None),
+        ("insert", '{"id": 2}', None),
+        ("update", '{"id": 1}', None),
+        ("delete", '{"id": 2}', None),
+        ("insert", '{"id": 3}', None),
+        ("delete", '{"id": 3}', None),
+        ("insert", '{"id": 4}', None),
+        ("update", '{"id": 4}', None),
+    ]

@@ -1,0 +1,378 @@
+"""Transactions over a real store: composed kinds of writes, savepoints, scans over own writes.
+
+Goal: whatever a transaction puts, takes back to a savepoint and reads, it reads what a plain dictionary would say, and COMMIT
+submits the difference to its snapshot. Method: random histories against that dictionary (hypothesis), and the kinds of writes
+from first principles: they must tell the adjudicator what changed between the snapshot and the end.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import struct
+import tempfile
+import tracemalloc
+from collections.abc import Iterator
+from itertools import count
+from pathlib import Path
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from rocksdict import Options, Rdict, RdictIter
+
+from frontend.errors import SqlError
+from frontend.session.state.lock_release import Release
+from frontend.transaction.transaction import (
+    DELETE,
+    EXCLUSIVE,
+    INSERT,
+    KEY_SHARE,
+    KEY_UPDATE,
+    UNIQUE_DELETE,
+    UNIQUE_PUT,
+    UPDATE,
+    Transaction,
+)
+from frontend.transaction.visibility import StatementView
+from storage.local.temporary_tables import AnyScan
+from storage.local.write_spill import MergedScan, Overflow, SpilledWrites, in_memory
+from storage.mvcc.store import VersionedStore
+
+SNAPSHOT = 1000
+STORED = {b"k%02d" % number: b"old%d" % number for number in range(0, 40, 2)}
+KEYS = st.integers(0, 39).map(lambda number: b"k%02d" % number)
+
+
+@pytest.fixture(scope="module")
+def store() -> Iterator[VersionedStore]:
+    with tempfile.TemporaryDirectory() as directory:
+        database = Rdict(str(Path(directory) / "view"), Options(raw_mode=True))
+        for key, value in STORED.items():
+            database[key + struct.pack("!Q", 2**64 - 1 - SNAPSHOT)] = value
+        database[b"\xff" * 16] = b""  # views end with a key behind all others, so that damage is told from their end
+        yield VersionedStore(database)
+        database.close()
+
+
+@pytest.fixture(scope="module")
+def directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Threads remove files from it after their transactions have ended."""
+    return tmp_path_factory.mktemp("large")
+
+
+def begin(store: VersionedStore, **options: bool) -> Transaction:
+    return Transaction(store, SNAPSHOT, count(1).__next__, **options)
+
+
+def drain(scan: AnyScan | MergedScan, chunk: int = 256) -> Iterator[tuple[bytes, bytes]]:
+    while not scan.done:
+        yield from scan.fetch(chunk)
+
+
+class Model:
+    """A transaction as a dictionary, with copies of it for savepoints."""
+
+    def __init__(self) -> None:
+        self.rows = dict(STORED)
+        self.views: list[tuple[StatementView, dict[bytes, bytes], set[bytes]]] = []  # with rows, and keys written since
+        self.marks: list[tuple[str, dict[bytes, bytes], int, list[object]]] = []
+
+    def find(self, name: str) -> int | None:
+        return next((place for place in range(len(self.marks) - 1, -1, -1) if self.marks[place][0] == name), None)
+
+
+STEPS = st.lists(
+    st.one_of(
+        st.tuples(st.just("put"), KEYS, st.integers(0, 9)),
+        st.tuples(st.just("delete"), KEYS),
+        st.tuples(st.just("add"), st.integers(0, 39)),
+        st.tuples(st.sampled_from(["savepoint", "release", "rollback"]), st.sampled_from("abc")),
+        st.tuples(st.sampled_from(["open view", "close view"])),
+        st.tuples(st.just("scan"), KEYS, KEYS, st.booleans(), st.integers(1, 7)),
+    ),
+    max_size=40,
+)
+
+
+@settings(max_examples=300, deadline=None)
+@given(steps=STEPS)
+def test_random_histories(store: VersionedStore, steps: list[tuple[object, ...]]) -> None:
+    transaction, model = begin(store), Model()
+    run(transaction, model, steps)
+    check_difference(transaction, model)
+
+
+@settings(max_examples=80, deadline=None)
+@given(steps=STEPS, memory_bytes_max=st.integers(0, 100))
+def test_random_histories_of_large_transactions(
+    store: VersionedStore, directory: Path, steps: list[tuple[object, ...]], memory_bytes_max: int
+) -> None:
+    transaction, model = large(store, directory, memory_bytes_max), Model()
+    run(transaction, model, steps)
+    check_difference(transaction, model)
+    if isinstance(transaction.writes, SpilledWrites):
+        transaction.writes.close()
+
+
+@pytest.mark.parametrize("in_a_copy", [False, True])
+def test_what_came_and_went_since_a_savepoint_is_gone(store: VersionedStore, directory: Path, in_a_copy: bool) -> None:
+    transaction = large(store, directory, 0)
+    transaction.put(b"k03", b"kept", INSERT)
+    mark = transaction.mark()
+    transaction.put_new({b"k01": (b"x", INSERT), b"k05": (b"x", INSERT)})
+    if in_a_copy:
+        assert transaction.overflow is not None
+        assert isinstance(transaction.writes, SpilledWrites)
+        transaction.overflow._process = 0
+        transaction.writes.become_copy()
+    transaction.put(b"k01", b"", DELETE)
+    transaction.rollback_to(mark)
+    assert [transaction.get(key) for key in (b"k01", b"k03", b"k05")] == [None, b"kept", None]
+    assert not in_a_copy or {b"k01", b"k05"} <= in_memory(transaction.writes).keys()  # the node is told of both
+
+
+@settings(max_examples=80, deadline=None)
+@given(before=STEPS, inside=STEPS)
+def test_random_histories_that_go_on_in_a_copy_of_the_node(
+    store: VersionedStore, directory: Path, before: list[tuple[object, ...]], inside: list[tuple[object, ...]]
+) -> None:
+    transaction, model = large(store, directory, 30), Model()
+    run(transaction, model, before)
+    assert transaction.overflow is not None
+    transaction.overflow._process = 0  # as if it were another's
+    if isinstance(transaction.writes, SpilledWrites):
+        transaction.writes.become_copy()
+    run(transaction, model, inside)
+    if isinstance(transaction.writes, SpilledWrites):
+        transaction.writes.close()
+
+
+def test_copies_of_the_node_are_prepared_for_open_files_only(store: VersionedStore, directory: Path) -> None:
+    transaction = large(store, directory, 0)
+    transaction.put(b"k03", b"", INSERT)
+    assert transaction.overflow is not None
+    assert isinstance(transaction.writes, SpilledWrites)
+    assert [type(kept) for kept in transaction.overflow.prepare_copy()] == [SpilledWrites, RdictIter]
+    transaction.writes.close()
+    assert [type(kept) for kept in transaction.overflow.prepare_copy()] == [SpilledWrites]
+
+
+def large(store: VersionedStore, directory: Path, memory_bytes_max: int) -> Transaction:
+    overflow = Overflow(Path(tempfile.mkdtemp(dir=directory)) / "transactions", 1 << 20, memory_bytes_max)
+    return Transaction(store, SNAPSHOT, count(1).__next__, bytes_max=memory_bytes_max, overflow=overflow)
+
+
+def run(transaction: Transaction, model: Model, steps: list[tuple[object, ...]]) -> None:
+    for step in steps:
+        before = dict(model.rows)
+        match step:
+            case ("open view",):
+                model.views.append((transaction.view(), before, set()))
+            case ("close view",):
+                del model.views[:1]
+            case ("put", bytes(key), int(number)):
+                exists = key in model.rows
+                model.rows[key] = b"new%d" % number
+                transaction.put(key, model.rows[key], UPDATE if exists else INSERT)
+            case ("add", int(first)):
+                entries = {b"k%02d" % number: (b"added", INSERT) for number in range(first, min(first + 5, 40))}
+                if model.rows.keys().isdisjoint(entries) and transaction.writes.keys().isdisjoint(entries):
+                    transaction.put_new(entries)
+                    model.rows.update(dict.fromkeys(entries, b"added"))
+            case ("delete", bytes(key)):
+                if key in model.rows:
+                    del model.rows[key]
+                    transaction.put(key, b"", DELETE)
+            case ("savepoint", str(name)):
+                model.marks.append((name, dict(model.rows), transaction.mark(), [*model.views]))
+            case ("release" | "rollback" as what, str(name)):
+                place = model.find(name)
+                if place is None:
+                    continue
+                if what == "rollback":
+                    _, rows, mark, views = model.marks[place]
+                    model.rows = dict(rows)
+                    model.views = [each for each in model.views if any(each is old for old in views)]  # as cursors
+                    steps = 1
+                    while not transaction.rollback_to(mark, 1 + len(rows) % 3):  # as ROLLBACK TO does after much work
+                        steps += 1
+                        assert steps < 1000
+                del model.marks[place + (what == "rollback") :]
+                if not model.marks:
+                    transaction.keep_no_undo()
+            case ("scan", bytes(low), bytes(high), bool(reverse), int(chunk)):
+                expected = sorted(((k, v) for k, v in model.rows.items() if low <= k < high), reverse=reverse)
+                assert list(drain(transaction.scan(low, high, reverse=reverse), chunk)) == expected
+                for view, rows, _ in model.views:
+                    expected = sorted(((k, v) for k, v in rows.items() if low <= k < high), reverse=reverse)
+                    assert list(drain(view.scan(low, high, reverse=reverse), chunk)) == expected
+        for _, _, written in model.views:
+            written.update(key for key, _ in before.items() ^ model.rows.items())
+            written.update(step[1:2] if step[0] == "put" else ())
+    keys = [b"k%02d" % number for number in range(40)]
+    assert [transaction.get(key) for key in keys] == [model.rows.get(key) for key in keys]
+    for view, rows, written in model.views:
+        assert [view.get(key) for key in keys] == [rows.get(key) for key in keys]
+        assert list(drain(view.scan(b"k", b"l"), 3)) == sorted(rows.items())
+        assert all(view.is_changed(key) for key in rows if rows[key] != model.rows.get(key))
+        assert not any(view.is_changed(key) for key in keys if key not in written)
+
+
+def check_difference(transaction: Transaction, model: Model) -> None:
+    """What would be submitted turns the snapshot into the model, and each kind says what happened to its key."""
+    result = dict(STORED)
+    for key, (value, kind) in transaction.writes.items():
+        if key in STORED:
+            assert kind in ((DELETE,) if not value else (UPDATE, KEY_UPDATE))
+        else:
+            assert kind == INSERT
+        if value:
+            result[key] = value
+        else:
+            del result[key]
+    assert result == model.rows
+
+
+def test_writes_made_while_scanning_are_not_seen(store: VersionedStore) -> None:
+    transaction = begin(store)
+    transaction.put(b"k01", b"x", INSERT)
+    scan = transaction.scan(b"k00", b"k99")
+    first = scan.fetch(2)
+    transaction.put(b"k07", b"x", INSERT)
+    transaction.put(b"k08", b"", DELETE)
+    rest = list(drain(scan, 3))
+    assert [key for key, _ in first + rest] == sorted([*STORED, b"k01"])
+
+
+@pytest.mark.parametrize(
+    ("kinds", "kept"),
+    [
+        ((INSERT, UPDATE), INSERT),
+        ((INSERT, DELETE), None),
+        ((INSERT, DELETE, INSERT), INSERT),
+        ((UPDATE, UPDATE), UPDATE),
+        ((UPDATE, DELETE), DELETE),
+        ((DELETE, INSERT), KEY_UPDATE),  # exclusive: others may have seen the row go
+        ((DELETE, INSERT, UPDATE), KEY_UPDATE),
+        ((DELETE, INSERT, DELETE), DELETE),
+        ((UPDATE, KEY_UPDATE), KEY_UPDATE),
+        ((KEY_UPDATE, UPDATE), KEY_UPDATE),
+        ((UNIQUE_DELETE, UNIQUE_PUT), KEY_UPDATE),
+    ],
+)
+def test_composed_kinds(store: VersionedStore, kinds: tuple[int, ...], kept: int | None) -> None:
+    transaction = begin(store)
+    for kind in kinds:
+        transaction.put(b"k00", b"" if kind in (DELETE, UNIQUE_DELETE) else b"v", kind)
+    written = transaction.writes.get(b"k00")
+    assert (written[1] if written else None) == kept
+
+
+def test_locks_only_grow_and_obey_savepoints(store: VersionedStore) -> None:
+    transaction = begin(store)
+    transaction.lock(b"a", KEY_SHARE)
+    mark = transaction.mark()
+    transaction.lock(b"a", EXCLUSIVE)
+    transaction.lock(b"a", KEY_SHARE)
+    transaction.lock(b"b", KEY_SHARE)
+    assert transaction.locks == {b"a": EXCLUSIVE, b"b": KEY_SHARE}
+    transaction.rollback_to(mark)
+    assert transaction.locks == {b"a": KEY_SHARE}
+    assert transaction.must_propose
+
+
+def test_bulk_writes_obey_savepoints_and_scans(store: VersionedStore) -> None:
+    transaction = begin(store)
+    assert len(list(drain(transaction.scan(b"k00", b"k99")))) == len(STORED)
+    transaction.put(b"k01", b"x", INSERT)
+    list(drain(transaction.scan(b"k00", b"k99")))
+    mark = transaction.mark()
+    transaction.put_new({b"k03": (b"y", INSERT), b"k05": (b"z", INSERT)})
+    assert len(list(drain(transaction.scan(b"k00", b"k99")))) == len(STORED) + 3
+    transaction.rollback_to(mark)
+    assert len(list(drain(transaction.scan(b"k00", b"k99")))) == len(STORED) + 1
+
+
+def test_limits(store: VersionedStore) -> None:
+    transaction = Transaction(store, SNAPSHOT, count(1).__next__, bytes_max=100)
+    transaction.put(b"k", b"x" * 50, INSERT)
+    with pytest.raises(SqlError) as raised:
+        transaction.put(b"l", b"x" * 50, INSERT)
+    assert raised.value.sqlstate == "54000"
+    with pytest.raises(SqlError) as raised:
+        begin(store, read_only=True).put(b"k", b"x", INSERT)
+    assert raised.value.sqlstate == "25006"
+
+
+def test_what_is_submitted(store: VersionedStore) -> None:
+    transaction = begin(store, serializable=True)
+    transaction.get(b"k00")
+    list(drain(transaction.scan(b"k10", b"k20")))
+    transaction.put(b"k01", b"x", INSERT)
+    transaction.lock(b"k02", KEY_SHARE)
+    transaction.depend(((7, 3), (8, 1)))
+    transaction.depend(((7, 4),))  # the version first used counts
+    proposal = transaction.proposal((1, "u", "a"))
+    assert proposal.snapshot == SNAPSHOT
+    assert proposal.writes == [(b"k01", b"x", INSERT)]
+    assert proposal.locks == [(b"k02", KEY_SHARE)]
+    assert list(proposal.reads) == [b"k00"]
+    assert list(proposal.ranges) == [(b"k10", b"k20")]
+    assert dict(proposal.dependencies) == {7: 3, 8: 1}
+
+
+def test_chunks_carry_everything_once(store: VersionedStore) -> None:
+    transaction = begin(store)
+    expected = {}
+    for number in range(100):
+        key = b"n%03d" % number
+        expected[key] = b"v" * number
+        transaction.put(key, expected[key] or b"-", INSERT)
+    assert max(map(len, transaction.chunks(1 << 20, 7))) == 7
+    chunks = list(transaction.chunks(500, 1000))
+    assert len(chunks) > 5
+    assert {key for chunk in chunks for key, _, _ in chunk} == set(expected)
+    assert sum(map(len, chunks)) == 100
+
+
+def test_large_writes_are_let_go_in_pieces(store: VersionedStore) -> None:
+    """Unless somebody still reads with the transaction."""
+
+    async def work() -> None:
+        for holder in ([], [None]):
+            transaction = begin(store)
+            transaction.put_new({b"%05d" % number: (b"value", INSERT) for number in range(25_000)})
+            writes = transaction.writes
+            holder[:] = [transaction] * len(holder)
+            Release(transaction)
+            del transaction
+            seen: list[int] = []
+            while len(seen) < 5 or (writes and not holder):
+                await asyncio.sleep(0)
+                seen.append(len(writes))
+            assert seen[-1] == (25_000 if holder else 0)
+            assert holder or len(set(seen)) > 10
+
+    asyncio.run(work())
+
+
+def test_work_does_not_grow_with_the_write_buffer(store: VersionedStore) -> None:
+    """Savepoint, write, rollback, view and short scan allocate as little with 50,000 buffered rows as a few rows need."""
+    transaction = begin(store)
+    transaction.put_new({b"m%06d" % number: (b"x", INSERT) for number in range(50_000)})
+    assert len(transaction.scan(b"m", b"n").fetch(3)) == 3  # the first scan sorts the keys
+    tracemalloc.start()
+    try:
+        for _ in range(5):
+            mark = transaction.mark()
+            view = transaction.view()
+            transaction.put(b"m000001", b"", DELETE)
+            transaction.put(b"m0000015", b"y", INSERT)
+            assert [key for key, _ in view.scan(b"m", b"n").fetch(3)] == [b"m000000", b"m000001"]
+            del view
+            transaction.rollback_to(mark)
+            assert [key for key, _ in transaction.scan(b"m", b"n").fetch(3)] == [b"m000000", b"m000001", b"m000002"]
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < 50_000  # one list of all keys takes 400,000
