@@ -1,8 +1,8 @@
 """The node's log on standard error: for a person, for journald, or for machines.
 
-text    2026-12-20 14:03:00,123 INFO deploy.node: …
-text    <6>deploy.node: …        to journald, which has the time and reads the level; `journalctl -p warning` finds what is wrong
-json    {"time":"2026-12-20T14:03:00.123Z","level":"info","logger":"deploy.node","message":"…", …}      one object a line
+text    2026-12-20 14:03:00,123 INFO deploy.node.server: …
+text    <6>deploy.node.server: …        to journald, which has the time and reads the level; `journalctl -p warning` finds what is wrong
+json    {"time":"2026-12-20T14:03:00.123Z","level":"info","logger":"deploy.node.server","message":"…", …}      one object a line
 """
 
 from __future__ import annotations

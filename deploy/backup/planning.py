@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import datetime
 from typing import NamedTuple
 
-from deploy.backup.catalogue import Base, Catalogue, Piece, chain_to, exact_time
+from deploy.backup.listing import Base, Catalogue, Piece, chain_to, exact_time
 from deploy.backup.target import BackupError
 
 

@@ -21,8 +21,8 @@ from typing import IO, NamedTuple, NoReturn
 
 import msgspec
 
-from deploy.debug.parts import PARTS, Subject
-from deploy.debug.picture import Picture
+from deploy.debug.collectors import PARTS, Subject
+from deploy.debug.node_state import Picture
 
 PART_SECONDS_MAX = 10.0
 PART_BYTES_MAX = 16 << 20

@@ -46,9 +46,9 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import Meta
 
-from deploy.admission import load_access
-from deploy.backup.sealing import is_public_key
+from deploy.backup.encryption import is_public_key
 from deploy.config import Config, ConfigError, NodeName, load
+from deploy.node.auth_config import load_access
 from frontend.wire.auth.hba import Caller
 from journal.configuration import MEMBERS_MAX
 

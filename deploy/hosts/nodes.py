@@ -13,7 +13,7 @@ import msgspec
 
 from deploy.hosts.inventory import DATA_DIRECTORY, Inventory
 from deploy.hosts.remote import Remote, RemoteError
-from deploy.status import ClusterStatus, NodeStatus
+from deploy.monitoring.status import ClusterStatus, NodeStatus
 
 Answer = TypeVar("Answer")
 

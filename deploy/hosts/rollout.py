@@ -19,7 +19,7 @@ from pathlib import Path
 
 import msgspec
 
-from deploy.backup import record
+from deploy.backup import status_file
 from deploy.hosts import credentials
 from deploy.hosts.checks import Facts, Finding, judge
 from deploy.hosts.inventory import (
@@ -282,7 +282,7 @@ class Rollout:
         if plan.backup == "stop":
             remote.run(
                 f"if systemctl --quiet cat {_BACKUP_UNITS} > /dev/null 2>&1; then systemctl stop {_BACKUP_UNITS}; fi\n"
-                f"rm -f {BACKUP_FILE} {DATA_DIRECTORY}/{record.FILE}"
+                f"rm -f {BACKUP_FILE} {DATA_DIRECTORY}/{status_file.FILE}"
             )
             return
         outcome = remote.run(

@@ -1,4 +1,4 @@
-# Made by `python -m deploy.reference` from deploy/alerts.py.
+# Made by `python -m deploy.cli.reference` from deploy/monitoring/alerts.py.
 groups:
   - name: boreal
     rules:

@@ -3,7 +3,7 @@
 GET /health   200 while the process runs
 GET /ready    200 when clients are served; 503 while draining or while no majority can be reached
 GET /status   the same and more as one JSON object: what `boreal status` prints; off loopback after a login (auth.py)
-GET /metrics  Prometheus text; deploy/metrics.py has the list; likewise
+GET /metrics  Prometheus text; deploy/monitoring/metrics.py has the list; likewise
 GET /v1/stream    the change stream, for who has logged in; see streams.py
 """
 

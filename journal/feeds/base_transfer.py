@@ -7,7 +7,7 @@
 
 What is in the files only the composition root knows (`storage.base_snapshot`); a witness asks for none. Here they are bytes in a directory, which nobody
 changes while it is lent. What has come is of no use before the mark is there, and is begun anew after a crash. The mark goes last, when everything is
-in its place (`deploy.following`), so that a crash in between repeats that.
+in its place (`deploy.data.view_consumer`), so that a crash in between repeats that.
 
 The chain's value at the beginning is the sender's word. Everything behind it is verified, and the view finds out whether the base belongs to
 the same history.

@@ -12,7 +12,7 @@ the majority says which: a node trusts its clock while more of the compared cloc
 nodes that disagree neither knows better, and both distrust. A clock that has been compared with no other is not trusted, except where there
 is no other node. A clock without an error bound makes no claim: it is neither trusted nor evidence.
 
-**What it is for.** Reads by the clock (`deploy.reads`) miss what was acknowledged if this clock is behind, or the leader's ahead, by more
+**What it is for.** Reads by the clock (`deploy.node.strong_reads`) miss what was acknowledged if this clock is behind, or the leader's ahead, by more
 than the bounds. So they need a trusted clock here, one at the leader that agrees with it, and a closed time that no good clock could
 have passed yet (`may_read`): promises of a leader whose clock was ahead outlive its correction. A leader that distrusts its clock
 promises nothing (`may_promise`); a node that distrusts its clock does not acknowledge by it (`journal.runtime.applier`).

@@ -94,7 +94,7 @@ class Isolation(enum.Enum):
 
 
 class ReadPath(enum.Enum):
-    """How the transaction got its snapshot (`deploy.reads`). All but AS_OF promise strong reads."""
+    """How the transaction got its snapshot (`deploy.node.strong_reads`). All but AS_OF promise strong reads."""
 
     LOCAL = "local"
     INDEX = "index"

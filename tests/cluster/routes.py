@@ -22,7 +22,7 @@ from typing import NamedTuple
 
 import psycopg
 
-from deploy.cluster import LocalCluster
+from deploy.sandbox.local_cluster import LocalCluster
 
 ROUNDS = 20
 REST_SECONDS = 0.05

@@ -25,7 +25,7 @@ import aiohttp
 import psycopg
 import pytest
 
-from deploy.cluster import LocalCluster, NodePlace
+from deploy.sandbox.local_cluster import LocalCluster, NodePlace
 from loadtest.replication import ReplicationClient, ReplicationError
 from loadtest.target import Target
 from tests.frontend.http.receiving import Receiver

@@ -9,7 +9,7 @@ from __future__ import annotations
 import psycopg
 import pytest
 
-from deploy.control import MemberOrder, give_order
+from deploy.admin.api import MemberOrder, give_order
 from frontend.wire.cancellation import NODE_SHIFT
 from loadtest.target import free_port
 from tests.server import Server

@@ -23,7 +23,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from deploy.control import ControlError, MemberOrder, give_order
+from deploy.admin.api import ControlError, MemberOrder, give_order
 from loadtest.target import free_port
 from tests.server import Server
 

@@ -10,7 +10,7 @@ import re
 import pytest
 from psycopg import pq
 
-from deploy.control import MemberOrder, give_order
+from deploy.admin.api import MemberOrder, give_order
 from loadtest.target import free_port
 from tests.server import Server
 from tests.soak import soak

@@ -17,7 +17,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from deploy.cluster import LocalCluster
+from deploy.sandbox.local_cluster import LocalCluster
 from tests.oracle import Oracle
 from tests.stopwatch import stopwatch
 

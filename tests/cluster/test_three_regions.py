@@ -1,4 +1,4 @@
-"""Three regions, real processes: two full nodes and a witness, with certificates, on loopback (`deploy.cluster`).
+"""Three regions, real processes: two full nodes and a witness, with certificates, on loopback (`deploy.sandbox.local_cluster`).
 
 Method: one cluster for the module, hurt in one test after another, each of which leaves it whole. What a client saw is compared
 with what every full node holds afterwards. How long things took is printed (`-s` shows it) and bounded generously: slow machines
@@ -23,10 +23,10 @@ from typing import Any
 import psycopg
 import pytest
 
-from deploy.cluster import LocalCluster
-from deploy.control import ControlError, LeaderOrder, MemberOrder, give_order
-from deploy.exits import EXIT_JOURNAL
-from deploy.verification import verify_directory
+from deploy.admin.api import ControlError, LeaderOrder, MemberOrder, give_order
+from deploy.data.verify import verify_directory
+from deploy.node.exit_status import EXIT_JOURNAL
+from deploy.sandbox.local_cluster import LocalCluster
 from frontend.wire.codec import messages
 from tests.frontend.wire.serving import RawClient, closing_raw, error_fields
 from tests.stopwatch import stopwatch

@@ -14,7 +14,7 @@ import psycopg
 import pytest
 from psycopg import errors
 
-from deploy.cluster import LocalCluster
+from deploy.sandbox.local_cluster import LocalCluster
 from tests.cluster.test_three_regions import cluster, connect, eventually, full_nodes, lead, value
 
 __all__ = ["cluster"]

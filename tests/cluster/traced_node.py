@@ -14,9 +14,9 @@ from pathlib import Path
 from types import FrameType
 from typing import Any
 
-from deploy import cli
+from deploy.cli import main
 
-_ROOT = str(Path(cli.__file__).resolve().parent.parent) + os.sep
+_ROOT = str(Path(main.__file__).resolve().parent.parent) + os.sep
 _PACKAGES = tuple(_ROOT + package + os.sep for package in ("journal", "storage", "frontend", "deploy"))
 
 _calls: list[tuple[str, str]] = []
@@ -43,4 +43,4 @@ def _turn(*_: object) -> None:
 
 if __name__ == "__main__":
     signal.signal(signal.SIGUSR1, _turn)
-    cli.main()
+    main.main()

@@ -23,7 +23,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from deploy.backup.sealing import make_key
+from deploy.backup.encryption import make_key
 from deploy.hosts.package import build, describe
 from tests.hosts.machines import TOOLS, Machine, Machines
 from tests.server import Server

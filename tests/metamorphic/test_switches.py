@@ -19,7 +19,7 @@ import psycopg
 import pytest
 
 from deploy.config import Config
-from deploy.node import Node
+from deploy.node.server import Node
 from frontend.sql.compiler.codegen import Module
 from loadtest.target import free_port
 from storage import optimizations

@@ -2,7 +2,7 @@
 
     client ─▶ SimulatedNetwork ─▶ PostgresConnection ─▶ Session ─▶ Gateway ─▶ View (RocksDB), Replica
 
-The composition is deploy.node's, without TLS, authentication and HTTP. RocksDB is the one thing below it that is not
+The composition is deploy.node.server's, without TLS, authentication and HTTP. RocksDB is the one thing below it that is not
 simulated: its files lie in a temporary directory. It is deterministic for what is asked of it, since a view is read in its
 own thread only; and a crash is simulated from outside: the view comes back as it was at its last flush (a copy of its files
 taken then), or is deleted and replayed.
@@ -21,7 +21,7 @@ from unittest.mock import patch
 
 from rocksdict import Checkpoint
 
-from deploy.journal_adapters import HistoryAdapter, JournalAdapter
+from deploy.node.journal_adapters import HistoryAdapter, JournalAdapter
 from frontend.gateway.node_state import Gateway
 from frontend.session.protocol.startup import open_session
 from frontend.wire.cancellation import CancelRegistry

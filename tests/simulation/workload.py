@@ -13,7 +13,7 @@ Transactions:
 - *again*: propose an id again whose outcome is unknown, or ask some node for it, and then perhaps propose it again.
 - *burst*: several of these at once, so that blocks hold more than one proposal and most of them conflict.
 
-Half of them are strong: they wait as a session on this node would, on whatever read path serves (`deploy.reads`). The
+Half of them are strong: they wait as a session on this node would, on whatever read path serves (`deploy.node.strong_reads`). The
 others take what is there, so that a node without a leader still proposes.
 """
 
@@ -23,7 +23,7 @@ import asyncio
 from collections.abc import Callable
 from random import Random
 
-from deploy.reads import ReplicaReads
+from deploy.node.strong_reads import ReplicaReads
 from frontend.errors import SqlError
 from journal.errors import NodeFatal
 from journal.event import LockStrength, Outcome, Proposal, Verdict, WriteKind

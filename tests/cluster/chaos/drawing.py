@@ -8,7 +8,7 @@ from random import Random
 
 import psycopg
 
-from deploy.cluster import NodePlace
+from deploy.sandbox.local_cluster import NodePlace
 from tests.checker.allocations import Allocations
 from tests.cluster.chaos.sessions import AsyncpgSession, Gone, PsycopgSession, Refused, Session
 

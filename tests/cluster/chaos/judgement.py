@@ -9,8 +9,8 @@ from pathlib import Path
 import msgspec
 import psycopg
 
-from deploy.cluster import LocalCluster
-from deploy.verification import verify_directory
+from deploy.data.verify import verify_directory
+from deploy.sandbox.local_cluster import LocalCluster
 from journal.errors import BorealError
 from journal.event import Event
 from journal.log.event_log import EventLog

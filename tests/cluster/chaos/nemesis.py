@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from random import Random
 
-from deploy.cluster import ClusterError, LocalCluster
+from deploy.sandbox.local_cluster import ClusterError, LocalCluster
 from tests.cluster.chaos.recorder import now_us
 
 INTERVAL_SECONDS = 5.0

@@ -14,7 +14,7 @@ from random import Random
 
 import psycopg
 
-from deploy.cluster import LocalCluster, NodePlace, parse_wan
+from deploy.sandbox.local_cluster import LocalCluster, NodePlace, parse_wan
 from tests.checker import allocations
 from tests.checker.history import Outcome
 from tests.checker.report import Report
@@ -237,7 +237,7 @@ class _Run:
         for node in cluster.nodes:
             stopped = False
             for line in cluster.log(node.name).read_text("utf-8", "replace").splitlines():
-                if " boreal: the node stopped" in line or " deploy.faults: " in line:
+                if " boreal: the node stopped" in line or " deploy.sandbox.faults: " in line:
                     stopped = "the node stopped" in line  # a node that starts tells its faults first
                 elif " ERROR asyncio: " in line and not stopped:
                     problems.append(

@@ -14,7 +14,7 @@ from pathlib import Path
 import uvloop
 
 from deploy.config import Config
-from deploy.node import Node
+from deploy.node.server import Node
 from frontend.session.protocol.startup import open_session
 from frontend.wire.codec.limits import WireLimits
 from frontend.wire.codec.messages import message

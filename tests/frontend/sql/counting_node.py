@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from deploy import cli
+from deploy.cli import main as cli
 from frontend.session.state import runner
 from frontend.transaction.transaction import Transaction
 

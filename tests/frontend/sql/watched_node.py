@@ -15,7 +15,7 @@ from typing import Any
 
 import msgspec
 
-from deploy import cli
+from deploy.cli import main as cli
 from frontend.gateway import node_state as gateway
 from frontend.sql.parser import syntax, syntax_commands, syntax_types, syntax_upkeep
 from frontend.sql.parser.statements import Parsed

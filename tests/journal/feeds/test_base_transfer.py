@@ -75,7 +75,7 @@ async def forgetful(cluster: Cluster) -> int:
 
 
 def begin_with_received(disk: SimulatedDisk) -> bool:
-    """What `deploy.following` does."""
+    """What `deploy.data.view_consumer` does."""
     beginning = read_received(disk, "/d")
     if beginning is None:
         return False

@@ -1,0 +1,148 @@
+"""Orders of an operator, as they come over HTTP, are carried out. `deploy.admin.api` says what they are, and gives them.
+
+Loaded with the first visitor of the HTTP port (`deploy.node.http`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hmac
+import time
+from collections.abc import Callable
+from typing import TypeVar
+
+import msgspec
+from aiohttp import web
+
+from deploy.admin.api import (
+    SECONDS_MAX,
+    CheckpointOrder,
+    Control,
+    ControlAnswer,
+    LeaderOrder,
+    LentCheckpoint,
+    MemberOrder,
+    PictureOrder,
+    Position,
+    PositionOrder,
+)
+from deploy.data.checkpoints import CheckpointRefused
+from journal.configuration import Change, Member
+from journal.event import Outcome, Verdict
+
+FREE_SECONDS_MAX = 3.0
+"""How long a change waits for the one before it."""
+
+ALONE = "this node is no member of a cluster"
+_LENT_POLL_SECONDS = 0.2
+
+Order = TypeVar("Order", MemberOrder, LeaderOrder, CheckpointOrder, PositionOrder, PictureOrder)
+
+
+class Orders:
+    """All of them.
+
+    Args:
+        control: has the token that they must have.
+    """
+
+    def __init__(self, control: Control) -> None:
+        self._control = control
+
+    @property
+    def routes(self) -> list[web.RouteDef]:
+        """For the HTTP application."""
+        return [
+            web.post("/control/member", self._member),
+            web.post("/control/leader", self._leader),
+            web.post("/control/checkpoint", self._checkpoint),
+            web.post("/control/position", self._position),
+            web.post("/control/picture", self._picture),
+        ]
+
+    async def _member(self, request: web.Request) -> web.Response:
+        order = await self._order(request, MemberOrder)
+        if not self._control.cluster:
+            return _answer(ALONE)
+        member = Member(order.name, order.host, order.port, voter=False, witness=order.witness)
+        if order.change == "add" and not (order.name and order.host and 0 < order.port < 65536):
+            return _answer("a member to be added needs a name, a host and a port")
+        await self._free_for_change()
+        verdict = await self._decided(
+            lambda callback: self._control.replica.members.change(Change(order.change), member, callback)
+        )
+        if verdict is not None and verdict.outcome is not Outcome.COMMITTED:
+            return self._refused(verdict)
+        return _answer("")
+
+    async def _leader(self, request: web.Request) -> web.Response:
+        order = await self._order(request, LeaderOrder)
+        if not self._control.cluster:
+            return _answer(ALONE)
+        verdict = await self._decided(
+            lambda callback: self._control.replica.members.transfer(order.name or None, callback)
+        )
+        return _answer("") if verdict is None else self._refused(verdict)
+
+    async def _position(self, request: web.Request) -> web.Response:
+        await self._order(request, PositionOrder)
+        return web.Response(body=msgspec.json.encode(Position(self._control.replica.frontier.position)))
+
+    async def _picture(self, request: web.Request) -> web.Response:
+        await self._order(request, PictureOrder)
+        return web.Response(body=msgspec.json.encode(self._control.picture()))
+
+    async def _checkpoint(self, request: web.Request) -> web.StreamResponse:
+        await self._order(request, CheckpointOrder)
+        if self._control.checkpoints is None:
+            return _answer("a witness has no tables")
+        try:
+            async with self._control.checkpoints.lend() as path:
+                response = web.StreamResponse()
+                await response.prepare(request)
+                await response.write(msgspec.json.encode(LentCheckpoint(str(path))) + b"\n")
+                while not (self._control.is_closed or request.transport is None or request.transport.is_closing()):  # noqa: ASYNC110 - nobody tells of it
+                    await asyncio.sleep(_LENT_POLL_SECONDS)
+                return response
+        except (CheckpointRefused, OSError) as error:
+            return _answer(str(error))
+
+    async def _order(self, request: web.Request, kind: type[Order]) -> Order:
+        """The order in a request; 401 without the token, 400 if it is none."""
+        given = request.headers.get("Authorization", "")
+        if not hmac.compare_digest(given.encode(), f"Bearer {self._control.token}".encode()):
+            raise web.HTTPUnauthorized
+        try:
+            return msgspec.json.decode(await request.read(), type=kind)
+        except msgspec.MsgspecError as error:
+            raise web.HTTPBadRequest(reason="no such order") from error
+
+    async def _free_for_change(self) -> None:
+        """A leader that is new, or has another change under way, is asked again in a moment."""
+        deadline, replica = time.monotonic() + FREE_SECONDS_MAX, self._control.replica
+        while replica.is_leader and replica.members.change_refusal and time.monotonic() < deadline:  # noqa: ASYNC110 - there is no event of it
+            await asyncio.sleep(0.02)
+
+    def _refused(self, verdict: Verdict) -> web.Response:
+        leader = self._control.replica.leader_name
+        hint = "" if self._control.replica.is_leader else f"; the leader is {leader or 'not known'}"
+        return _answer(f"{verdict.reason}{hint}")
+
+    async def _decided(self, order: Callable[[Callable[[Verdict | None], None]], None]) -> Verdict | None:
+        ended: asyncio.Future[Verdict | None] = asyncio.get_running_loop().create_future()
+
+        def end(verdict: Verdict | None) -> None:
+            if not ended.done():
+                ended.set_result(verdict)
+
+        order(end)
+        try:
+            return await asyncio.wait_for(ended, SECONDS_MAX)
+        except TimeoutError:
+            return Verdict(Outcome.UNKNOWN, reason=f"not decided within {SECONDS_MAX:g} s; look at the status")
+
+
+def _answer(error: str) -> web.Response:
+    return web.Response(
+        status=409 if error else 200, body=msgspec.json.encode(ControlAnswer(error)), content_type="application/json"
+    )

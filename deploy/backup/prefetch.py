@@ -1,0 +1,83 @@
+"""Objects of a backup on their way to this host: some are fetched ahead, while others are read."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from collections import deque
+from collections.abc import Callable, Generator, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import ExitStack, closing
+from itertools import islice
+from pathlib import Path
+
+import msgspec
+
+from deploy.backup.create import CHUNK_BYTES, Manifest, manifest_of
+from deploy.backup.encryption import SealedTarget, anonymous_file
+from deploy.backup.listing import Base
+from journal.errors import CorruptData
+
+AHEAD_MAX = 3
+
+
+def fetched(target: SealedTarget, names: Sequence[str], folder: Path | None = None) -> Generator[Path]:
+    """Download objects in order, for `SealedTarget.content`. Each file lasts until the next one is asked for.
+
+    The caller closes the generator.
+
+    Args:
+        folder: on whose file system the files are; None: the temporary directory.
+
+    Raises:
+        Missing, BackupError: an object cannot be read.
+    """
+    waiting: deque[tuple[ExitStack, Path, Future[None]]] = deque()
+    upcoming = iter(names)
+    threads = ThreadPoolExecutor(AHEAD_MAX)
+    try:
+        while True:
+            for name in islice(upcoming, AHEAD_MAX + 1 - len(waiting)):
+                stack = ExitStack()
+                file = stack.enter_context(anonymous_file(folder))
+                waiting.append((stack, file, threads.submit(target.download, name, file)))
+            if not waiting:
+                return
+            _, file, done = waiting[0]
+            done.result()
+            yield file
+            waiting.popleft()[0].close()
+    finally:
+        threads.shutdown(cancel_futures=True)  # first: the files' names are descriptor numbers, which are used again
+        for stack, _, _ in waiting:
+            stack.close()
+
+
+def read_base(target: SealedTarget, base: Base, into: Path | None, progress: Callable[[str, int, int], None]) -> None:
+    """Check the files of a base against its manifest, and write them into a directory unless `into` is None.
+
+    Raises:
+        BackupError: an object cannot be read.
+        CorruptData: it is not what was written.
+    """
+    try:
+        read = msgspec.json.decode(target.read(base.manifest), type=Manifest)
+    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+        raise CorruptData(f"{target}/{base.manifest} is damaged: {error}") from error
+    files = read.files
+    if read != manifest_of(files) or any("/" in file.name for file in files):
+        raise CorruptData(f"{target}/{base.manifest} is damaged: it is not what was written")
+    names = [base.file_name(file.name) for file in files]
+    done, total = 0, sum([file.byte_count for file in files])
+    with closing(fetched(target, names, into)) as copies:
+        for name, file, copy in zip(names, files, copies, strict=True):
+            digest = hashlib.sha256()
+            path = Path(os.devnull) if into is None else into / file.name
+            with target.content(name, copy) as stream, path.open("wb") as written:
+                while chunk := stream.read(CHUNK_BYTES):
+                    digest.update(chunk)
+                    written.write(chunk)
+            if digest.hexdigest() != file.sha256:
+                raise CorruptData(f"{target}/{name} is damaged: it is not what was written")
+            done += file.byte_count
+            progress("tables", done, total)

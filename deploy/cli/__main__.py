@@ -1,0 +1,5 @@
+"""Run the `boreal` command as `python -m deploy.cli`."""
+
+from deploy.cli.main import main
+
+main()

@@ -1,0 +1,149 @@
+"""`boreal verify`: the event log is whole, the view is its replay, and the tables satisfy their constraints.
+
+1. Every record of the event log: CRC, contiguous positions, rising timestamps, the hash chain from the first event.
+2. The Raft log's records.
+3. The events are replayed into a fresh view in a temporary directory, up to the frontier of the node's own view, and the two
+   are compared, version by version. Where old events were removed, the fresh view begins with a copy of the base, which has taken them in
+   (`storage.base_snapshot`). After a kill the view may be some events ahead of the event log, which is written behind the
+   verdicts: the Raft log has them, and the next start writes them. They are left out.
+4. Indexes, constraints and row counts are checked against the rows (`frontend.sql.ddl.integrity`).
+"""
+
+from __future__ import annotations
+
+import tempfile
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from deploy.data.view_consumer import BASE_NAME
+from deploy.data_directory import lock
+from frontend.sql.ddl.integrity import NAMED_MAX, Integrity, check_integrity
+from journal.errors import CorruptData
+from journal.event import Event
+from journal.log.event_log import EventLog
+from journal.log.raft_log import RaftLog
+from journal.runtime.host import real_environment
+from storage.base_snapshot import restore
+from storage.view import Difference, View, apply_all, compare
+
+
+@dataclass
+class Report:
+    """What was found.
+
+    Attributes:
+        begins: position of the first event in the journal.
+        events: position of the last one; all of them were checked.
+        base: position of the base, with which the replay began; 0: with nothing.
+        frontier: position of the view. The next start brings whichever is behind, view or event log, to where the other one is.
+        differences: where the view is not what replay gives (at most ten).
+        integrity: violations of indexes, constraints and row counts.
+    """
+
+    begins: int
+    events: int
+    base: int
+    frontier: int
+    hash: str
+    differences: list[Difference] = field(default_factory=list)
+    integrity: Integrity = field(default_factory=Integrity)
+
+    @property
+    def ok(self) -> bool:
+        """Whether everything holds."""
+        return not self.differences and not self.integrity.violations
+
+    def to_dict(self) -> dict[str, object]:
+        """For --json."""
+        return {
+            "ok": self.ok,
+            "events": self.events - self.begins + 1,
+            "begins": self.begins,
+            "base_position": self.base,
+            "view_position": self.frontier,
+            "hash": self.hash,
+            "differences": [difference.key.hex() for difference in self.differences],
+            "tables": self.integrity.table_count,
+            "rows": self.integrity.row_count,
+            "violation_count": self.integrity.counts.total(),
+            "violations": [violation._asdict() for violation in self.integrity.violations],
+            "skipped_constraints": self.integrity.skipped,
+        }
+
+    def to_text(self) -> str:
+        """For people."""
+        count = self.events - self.begins + 1
+        since = f" from position {self.begins} on" if self.begins > 1 else ""
+        replay = f"the base at position {self.base} and the replay" if self.base else "the replay"
+        lines = [
+            f"journal: {count} events{since}, hash chain intact, ends in {self.hash[:16]}…",
+            f"view: at position {self.frontier}" + ("" if self.differences else f", equal to {replay} of the journal"),
+        ]
+        lines += [f"view differs from the journal at key {difference.key.hex()}" for difference in self.differences]
+        return "\n".join([*lines, *_integrity_lines(self.integrity)])
+
+
+def _integrity_lines(integrity: Integrity) -> Iterator[str]:
+    count = integrity.counts.total()
+    verdict = f"{count} violations" if count else "indexes, constraints and row counts hold"
+    yield f"tables: {integrity.table_count} with {integrity.row_count} rows; {verdict}"
+    for violation in sorted(integrity.violations, key=lambda violation: violation[:4]):
+        yield ": ".join(filter(None, violation))
+    for group, group_count in integrity.counts.items():
+        if group_count > NAMED_MAX:
+            yield ": ".join([*group, f"{group_count - NAMED_MAX} more"])
+    for name in integrity.skipped:
+        yield f"{name}: not checked, because the condition is not immutable"
+    if count:
+        yield 'See "Repairing violations" in docs/operating.md.'
+
+
+def verify_directory(directory: Path) -> Report:
+    """Check a stopped node's data directory.
+
+    Raises:
+        CorruptData: the journal itself is damaged; the message names file and offset.
+        OSError: there is no such directory, or it cannot be read.
+    """
+    if not (directory / "journal").is_dir():
+        raise FileNotFoundError(f"{directory} holds no journal")
+    with lock(directory):
+        return _verify(directory)
+
+
+def _verify(directory: Path) -> Report:
+    # Nothing is appended here, so the newest segment must not grow; the node's own may be smaller than usual.
+    log = EventLog(real_environment().disk, str(directory / "journal" / "events"), segment_bytes=0)
+    for _ in log.verify():
+        pass
+    RaftLog(
+        real_environment().disk, str(directory / "journal" / "raft")
+    ).abandon()  # opening reads and checks every record
+    view = View(directory / "view")
+    with tempfile.TemporaryDirectory(prefix="boreal-verify-", dir=directory) as temporary:
+        fresh = Path(temporary) / "view"
+        restore(directory / BASE_NAME, fresh)
+        replayed = View(fresh)
+        base = replayed.frontier.position
+        if base < log.first_position - 1:
+            raise CorruptData(
+                f"{directory / BASE_NAME} is at position {base}, and the journal begins at {log.first_position}"
+            )
+        apply_all(replayed, _between(log, base, view.frontier.position))
+        differences = compare(view, replayed)
+        replayed.close()
+        integrity = check_integrity(view, Path(temporary) / "keys")
+    report = Report(
+        log.first_position, log.position, base, view.frontier.position, log.hash.hex(), differences, integrity
+    )
+    view.close()
+    log.close()
+    return report
+
+
+def _between(log: EventLog, after: int, last: int) -> Iterator[Event]:
+    for event in log.read(after + 1):
+        if event.position > last:
+            return
+        yield event

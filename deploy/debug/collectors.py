@@ -1,0 +1,260 @@
+"""What is in a bundle: one function for each file, of the node's directory, its process, or the host.
+
+Each may fail or hang, which `bundle` has in hand, and says why. None reads rows, keys, passwords or tokens.
+"""
+
+from __future__ import annotations
+
+import importlib.metadata
+import os
+import platform
+import shutil
+import subprocess
+import time
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
+
+from deploy import VERSION
+from deploy.admin.api import ask_picture
+from deploy.backup.status_file import read_record
+from deploy.config import Config
+from deploy.data_directory import holder
+from deploy.debug.log_redaction import without_users
+from deploy.debug.node_state import shown_settings
+from deploy.debug.stacks import take
+from journal.errors import BorealError
+from journal.runtime.host import KernelClockError
+
+COMMAND_SECONDS_MAX = 6.0
+FILES_MAX = 200_000
+LOG_LINE_BYTES = 400
+"""On average, and generously: how much of a file's end is read for so many lines."""
+_SYNCHRONIZATIONS = 20
+
+
+class Unavailable(BorealError):
+    """A part cannot be had; the message says why."""
+
+    sqlstate = "55000"
+
+
+class Subject(NamedTuple):
+    """Of what a bundle is made.
+
+    Attributes:
+        config: the node's settings, as its files say.
+        unit: its systemd unit, should it not run.
+        log: a file with its log; None: where it writes to, or the journal.
+        lines: how many of them.
+    """
+
+    config: Config
+    unit: str
+    log: Path | None
+    lines: int
+
+    @property
+    def directory(self) -> Path:
+        """Its data directory."""
+        return Path(self.config.data_directory)
+
+    @property
+    def process(self) -> int:
+        """Raises Unavailable where there is none."""
+        process = holder(self.directory)
+        if process is None:
+            raise Unavailable(f"no node uses {self.directory}")
+        return process
+
+
+def versions(subject: Subject) -> str:
+    """Of Boreal, Python, the system, and all libraries."""
+    lines = [
+        f"boreal {VERSION}, from {Path(__file__).parent.parent}",
+        f"{platform.python_implementation()} {platform.python_version()}",
+        f"{platform.platform()}, {' '.join(platform.libc_ver())}",
+    ]
+    found = {each.metadata["Name"]: each.version for each in importlib.metadata.distributions()}
+    return "\n".join([*lines, "", *(f"{name} {found[name]}" for name in sorted(found, key=str.lower))])
+
+
+def settings(subject: Subject) -> str:
+    """As the files and this environment say; a node that was started before they were changed has others (`settings-in-force.json`)."""
+    return msgspec.json.format(msgspec.json.encode(shown_settings(subject.config))).decode()
+
+
+def picture(subject: Subject) -> str:
+    """What the node says of itself: a `Picture`."""
+    return ask_picture(subject.directory).decode()
+
+
+def stacks(subject: Subject) -> str:
+    """Where its threads are."""
+    return take(subject.process)
+
+
+def process(subject: Subject) -> str:
+    """What the kernel knows of it."""
+    number = subject.process
+    lines = []
+    for name in ("cmdline", "status", "limits", "io", "schedstat", "cgroup", "smaps_rollup"):
+        lines += [f"──── {name}", _read(f"/proc/{number}/{name}").replace("\0", " ")]
+    lines.append("──── threads: name, state, what they wait for in the kernel")
+    for task in sorted(Path(f"/proc/{number}/task").iterdir()):
+        state = _read(f"{task}/stat").rpartition(")")[2].split()[:1]
+        lines.append(" ".join([task.name, _read(f"{task}/comm").strip(), *state, _read(f"{task}/wchan")]))
+    return "\n".join(lines)
+
+
+def log(subject: Subject) -> str:
+    """The end of the node's log."""
+    file = subject.log
+    if file is None and (number := holder(subject.directory)) is not None:
+        written = Path(os.readlink(f"/proc/{number}/fd/2"))
+        file = written if written.is_file() else None
+    if file is None:
+        return "\n".join(_journal(subject))
+    with file.open("rb") as opened:
+        opened.seek(max(0, file.stat().st_size - subject.lines * LOG_LINE_BYTES))
+        if opened.tell():
+            opened.readline()  # a part of one
+        lines = deque(opened.read().decode(errors="replace").splitlines(), subject.lines)
+    return "\n".join([f"──── the end of {file}", *without_users(lines)])
+
+
+class _Entry(msgspec.Struct):
+    """One of `journalctl -o json`; a message that is no text is a list of bytes."""
+
+    message: str | list[int] | None = msgspec.field(name="MESSAGE", default=None)
+    at: str = msgspec.field(name="__REALTIME_TIMESTAMP", default="0")
+    source: str = msgspec.field(name="SYSLOG_IDENTIFIER", default="")
+    priority: str = msgspec.field(name="PRIORITY", default="")
+
+
+def _journal(subject: Subject) -> Iterator[str]:
+    unit = subject.unit
+    if (number := holder(subject.directory)) is not None:
+        cgroup = _read(f"/proc/{number}/cgroup").strip().rpartition("/")[2]
+        unit = cgroup if cgroup.endswith(".service") else unit
+    said = _run("journalctl", "--unit", unit, "--lines", str(subject.lines), "--output", "json", "--quiet")
+    entries = [msgspec.json.decode(line, type=_Entry) for line in said.splitlines()]
+    if not entries:
+        raise Unavailable(f"the journal has nothing of {unit}; --log FILE names a file")
+    texts = [entry.message if isinstance(entry.message, str) else "" for entry in entries]
+    own = without_users(text for text, entry in zip(texts, entries, strict=True) if entry.source != "systemd")
+    for entry, text in zip(entries, texts, strict=True):
+        at = time.strftime("%Y-%m-%d %H:%M:%S", time.gmtime(int(entry.at) // 1_000_000))
+        yield f"{at} <{entry.priority}> {f'systemd: {text}' if entry.source == 'systemd' else next(own)}"
+
+
+def files(subject: Subject) -> str:
+    """How large the data directory's parts are, and when somebody last wrote there."""
+    subject.directory.stat()  # it is there
+    sizes: dict[str, list[float]] = defaultdict(lambda: [0, 0, 0.0])
+    count = 0
+    for folder, _, names in os.walk(subject.directory, onerror=_fail):
+        for name in names:
+            count += 1
+            if count > FILES_MAX:
+                raise Unavailable(f"{subject.directory} has more than {FILES_MAX} files")
+            try:
+                status = os.lstat(os.path.join(folder, name))
+            except FileNotFoundError:
+                continue  # removed meanwhile
+            found = sizes[os.path.relpath(folder, subject.directory)]
+            found[0] += status.st_blocks * 512
+            found[1] += 1
+            found[2] = max(found[2], status.st_mtime)
+    lines = [f"{'bytes on disk':>16} {'files':>7}  last written         below {subject.directory}"]
+    for name, (size, number, written) in sorted(sizes.items()):
+        lines.append(f"{size:16.0f} {number:7.0f}  {time.strftime('%Y-%m-%d %H:%M:%S', time.gmtime(written))}  {name}")
+    backup = read_record(subject.directory)
+    lines.append(f"last backup: {backup if backup is not None else 'none is known'}")
+    return "\n".join(lines)
+
+
+def disk(subject: Subject) -> str:
+    """How much room there is, what disk it is, and how long it takes to make 4 kB durable."""
+    usage = shutil.disk_usage(subject.directory)
+    lines = [f"{usage.free} of {usage.total} bytes free", _mount(subject.directory), "──── synchronizations, ms"]
+    file = os.open(subject.directory, os.O_TMPFILE | os.O_WRONLY, 0o600)  # it has no name, and is gone with us
+    try:
+        for _ in range(_SYNCHRONIZATIONS):
+            began = time.perf_counter()
+            os.write(file, bytes(4096))
+            os.fdatasync(file)
+            lines.append(f"{(time.perf_counter() - began) * 1000:.2f}")
+    finally:
+        os.close(file)
+    return "\n".join(lines)
+
+
+def _mount(directory: Path) -> str:
+    """The line of /proc/self/mountinfo for the file system that it is on."""
+    device = os.stat(directory).st_dev
+    number = f"{os.major(device)}:{os.minor(device)}"
+    mounts = _read("/proc/self/mountinfo").splitlines()
+    return next((line for line in mounts if line.split()[2] == number), f"device {number}")
+
+
+def host(subject: Subject) -> str:
+    """Load, memory, and who waits for what."""
+    names = ("uptime", "loadavg", "pressure/cpu", "pressure/io", "pressure/memory", "meminfo", "diskstats")
+    return "\n".join(f"──── /proc/{name}\n{_read(f'/proc/{name}')}" for name in names)
+
+
+def kernel(subject: Subject) -> str:
+    """What it has warned of: failing disks, processes that it has ended for want of memory."""
+    return _run("journalctl", "--dmesg", "--priority", "warning", "--lines", "200", "--quiet", "--no-pager")
+
+
+def clock(subject: Subject) -> str:
+    """How good it is, as the kernel and chrony say."""
+    error = KernelClockError().error_us()
+    said = "the kernel does not know how good the clock is" if error is None else f"the clock is good to {error} µs"
+    chrony = _run("chronyc", "-n", "tracking") if shutil.which("chronyc") else "chronyc is not installed"
+    return f"{time.strftime('%Y-%m-%d %H:%M:%S', time.gmtime())} UTC\n{said}\n{chrony}"
+
+
+PARTS: dict[str, Callable[[Subject], str]] = {
+    "node.json": picture,
+    "stacks.txt": stacks,
+    "process.txt": process,
+    "log.txt": log,
+    "settings.json": settings,
+    "versions.txt": versions,
+    "files.txt": files,
+    "disk.txt": disk,
+    "host.txt": host,
+    "kernel.txt": kernel,
+    "clock.txt": clock,
+}
+"""In the order in which they are taken."""
+
+
+def _read(path: str) -> str:
+    try:
+        return Path(path).read_text(errors="replace")
+    except OSError as error:
+        return f"({error.strerror})"
+
+
+def _run(*command: str) -> str:
+    try:
+        done = subprocess.run(
+            command, capture_output=True, text=True, errors="replace", timeout=COMMAND_SECONDS_MAX, check=False
+        )
+    except (OSError, subprocess.TimeoutExpired) as error:
+        raise Unavailable(str(error)) from error
+    if done.returncode:
+        raise Unavailable(f"{command[0]}: {done.stderr.strip() or f'exit status {done.returncode}'}")
+    return done.stdout
+
+
+def _fail(error: OSError) -> None:
+    if not isinstance(error, FileNotFoundError):  # a directory may be removed meanwhile
+        raise error

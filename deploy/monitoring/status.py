@@ -1,0 +1,245 @@
+"""What `GET /status` answers and `boreal status` prints: one structure, as JSON or as tables for people.
+
+A node knows itself; of the other members it knows whether it can reach them, and, while it leads, how far they are. So lag and
+age of heartbeats come from the leader: ask that one. Nodes import this to answer; what only prints is loaded where it prints.
+"""
+
+from __future__ import annotations
+
+import os
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from journal.runtime.report import ReplicaReport
+
+if TYPE_CHECKING:
+    from rich.console import RenderableType
+
+
+class MemberStatus(msgspec.Struct, kw_only=True):
+    """One member, as the answering node sees it.
+
+    Attributes:
+        role: `leader`, `follower`, `witness`, or `learner` (no vote).
+        connected: whether the answering node can send to it.
+        entries_behind, heard_ms_ago: only the leader knows them.
+        clock_offset_us: how far its clock is ahead of the answering node's, give or take clock_offset_error_us; None: not known.
+        disk_ms: how long its disk takes at present to make the log durable; None: not known.
+    """
+
+    name: str
+    host: str
+    port: int
+    role: str
+    witness: bool
+    voter: bool
+    connected: bool
+    entries_behind: int | None
+    heard_ms_ago: float | None
+    clock_offset_us: int | None = None
+    clock_offset_error_us: int | None = None
+    disk_ms: float | None = None
+
+
+class ClusterStatus(msgspec.Struct, kw_only=True):
+    """The journal's side of one member; see `journal.runtime.report.ReplicaReport`.
+
+    Attributes:
+        clock_distrusted: it was compared with the others' and found wrong; one that was not compared is neither this nor trusted.
+    """
+
+    cluster: str
+    leader: str | None
+    term: int
+    has_majority: bool
+    catching_up: bool
+    last_index: int
+    committed_index: int
+    applied_index: int
+    lease_ms: float | None
+    closed_us: int
+    closed_lag_ms: float | None
+    clock_error_us: int | None
+    clock_trusted: bool
+    read_path: str | None
+    members: list[MemberStatus]
+    clock_distrusted: bool = False
+
+
+class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
+    """One node. `cluster` is there if it has other members.
+
+    Attributes:
+        journal_begins, journal_begins_at: position and time of the oldest event that is kept; 0: there is none.
+        journal_bytes: of all events that are kept.
+        journal_held_by: for whom events are kept that would be removed otherwise.
+        waiting_for: what the node is not ready for.
+        disk_ms: how long the disk takes at present to make the log durable.
+        refused_per_minute: transactions that were refused in the last minute because others had changed the same first, of `refused_for`, the table with most of them.
+        backup_at: when a backup of this node last had everything.
+        problems: what an operator should look at, in sentences.
+    """
+
+    ready: bool
+    draining: bool
+    leader: bool
+    name: str
+    node_id: int
+    region: str
+    roles: tuple[str, ...]
+    version: str
+    position: int
+    journal_position: int
+    sessions: int
+    transactions_open: int
+    uptime_seconds: float
+    resident_bytes: int
+    journal_begins: int = 0
+    journal_begins_at: str = ""
+    journal_bytes: int = 0
+    journal_held_by: str = ""
+    waiting_for: str = ""
+    disk_ms: float = 0.0
+    refused_per_minute: int = 0
+    refused_for: str = ""
+    backup_at: str = ""
+    problems: list[str] = []
+    cluster: ClusterStatus | None = None
+
+
+def cluster_status(
+    report: ReplicaReport, *, cluster: str, now_us: int, has_majority: bool, read_path: str | None
+) -> ClusterStatus:
+    """From the journal's report."""
+    members = [
+        MemberStatus(
+            name=each.member.name,
+            host=each.member.host,
+            port=each.member.port,
+            role=_role(each.member.name == report.leader, each.member.voter, each.member.witness),
+            witness=each.member.witness,
+            voter=each.member.voter,
+            connected=each.connected,
+            entries_behind=each.entries_behind,
+            heard_ms_ago=each.heard_ms_ago,
+            clock_offset_us=each.clock_offset.offset_us if each.clock_offset else None,
+            clock_offset_error_us=each.clock_offset.error_us if each.clock_offset else None,
+            disk_ms=None if each.disk_seconds is None else round(each.disk_seconds * 1000, 1),
+        )
+        for each in report.members
+    ]
+    return ClusterStatus(
+        cluster=cluster,
+        leader=report.leader,
+        term=report.term,
+        has_majority=has_majority,
+        catching_up=report.is_catching_up,
+        last_index=report.last_index,
+        committed_index=report.committed_index,
+        applied_index=report.applied_index,
+        lease_ms=report.lease_ms,
+        closed_us=report.closed_us,
+        closed_lag_ms=round((now_us - report.closed_us) / 1000, 1) if report.closed_us else None,
+        clock_error_us=report.clock_error_us,
+        clock_trusted=report.clock_trusted,
+        read_path=read_path,
+        members=members,
+    )
+
+
+def utc_text(commit_ts: int) -> str:
+    """A commit timestamp (µs since the Unix epoch) for people; "" for none."""
+    return f"{datetime.fromtimestamp(commit_ts / 1e6, UTC):%Y-%m-%d %H:%M:%S} UTC" if commit_ts else ""
+
+
+def fetch_status(url: str, *, ca_file: str | None = None, seconds_max: float = 15.0) -> NodeStatus:
+    """Ask a running node.
+
+    Args:
+        url: may name a role, `https://mona@10.0.1.1:8433`, whose password is in it or in PGPASSWORD.
+        ca_file: who has signed the node's certificate; None: somebody whom this machine trusts.
+
+    Raises:
+        OSError: it cannot be reached, or does not tell.
+        ValueError: what answers is no such node.
+    """
+    import base64
+    import ssl
+    import urllib.request
+    from urllib.parse import unquote, urlsplit
+
+    parts = urlsplit(url)
+    address = parts._replace(netloc=parts.netloc.rpartition("@")[2], path=f"{parts.path.rstrip('/')}/status")
+    request = urllib.request.Request(address.geturl())
+    if parts.username:
+        password = os.environ.get("PGPASSWORD", "") if parts.password is None else unquote(parts.password)
+        login = base64.b64encode(f"{unquote(parts.username)}:{password}".encode()).decode()
+        request.add_header("Authorization", f"Basic {login}")
+    context = ssl.create_default_context(cafile=ca_file) if parts.scheme == "https" else None
+    with urllib.request.urlopen(request, timeout=seconds_max, context=context) as response:
+        return msgspec.json.decode(response.read(), type=NodeStatus)
+
+
+def _role(leads: bool, voter: bool, witness: bool) -> str:
+    if leads:
+        return "leader"
+    if not voter:
+        return "learner"
+    return "witness" if witness else "follower"
+
+
+def render(status: NodeStatus) -> RenderableType:
+    """For people: two columns for the node, and a table of the members, if there are others."""
+    from rich.console import Group
+    from rich.table import Table
+    from rich.text import Text
+
+    from deploy.text_tables import table
+
+    facts = Table(show_header=False, box=None, pad_edge=False)
+    facts.add_column(no_wrap=True)
+    facts.add_column(overflow="fold")
+    for name in status.__struct_fields__:
+        value = getattr(status, name)
+        if name not in ("cluster", "problems") and (
+            value != "" or name not in ("waiting_for", "journal_held_by", "backup_at")
+        ):
+            facts.add_row(name.replace("_", " "), _shown(value))
+    problems = [Text(f"! {problem}", style="bold red") for problem in status.problems]
+    cluster = status.cluster
+    if cluster is None:
+        return Group(*problems, facts)
+    for name in cluster.__struct_fields__:
+        if name not in ("members", "leader"):
+            facts.add_row(name.replace("_", " "), _shown(getattr(cluster, name)))
+    headings = ("name", "role", "address", "reachable", "behind", "heard ms ago", "clock ahead µs")
+    members = table(*headings, title="members, as this node sees them")
+    for member in cluster.members:
+        members.add_row(
+            member.name,
+            member.role,
+            f"{member.host}:{member.port}",
+            Text("yes") if member.connected else Text("no", style="bold red"),
+            _shown(member.entries_behind),
+            _shown(member.heard_ms_ago),
+            _shown_offset(member),
+        )
+    return Group(*problems, facts, "", members)
+
+
+def _shown_offset(member: MemberStatus) -> str:
+    if member.clock_offset_us is None:
+        return "–"
+    return f"{member.clock_offset_us:+d} ± {member.clock_offset_error_us}"
+
+
+def _shown(value: object) -> str:
+    if value is None:
+        return "–"
+    if isinstance(value, bool):
+        return "yes" if value else "no"
+    if isinstance(value, tuple):
+        return ", ".join(value)
+    return str(value)

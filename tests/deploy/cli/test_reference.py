@@ -1,0 +1,98 @@
+"""The reference documents everything: settings, commands, metrics, relations of sys, SQLSTATEs, error classes.
+
+Method: the pages are made again from the tables in code and compared with what is committed; each declaration must appear in its
+page; each SQLSTATE must have PostgreSQL's own name; the pages written by hand must name every command and exit status.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import subprocess
+import sys
+
+import psycopg.errors
+
+from deploy.cli import main, reference
+from deploy.config import Config
+from deploy.monitoring.metrics import METRICS
+from deploy.node import exit_status
+from frontend.settings.settings import EFFECTIVE, HARMLESS
+
+
+def committed(name: str) -> str:
+    return (reference.DIRECTORY / name).read_text("utf-8")
+
+
+def test_pages_are_current() -> None:
+    # Made in a process of its own: what other tests import must not add anything.
+    script = "import json; from deploy import reference; print(json.dumps({name: make() for name, make in reference.PAGES.items()}))"
+    made = subprocess.run(
+        [sys.executable, "-c", script], capture_output=True, text=True, check=True, cwd=reference.ROOT
+    )
+    stale = [name for name, text in json.loads(made.stdout).items() if text != committed(name)]
+    assert not stale, "run `python -m deploy.cli.reference`"
+
+
+def test_every_setting() -> None:
+    page = committed("settings.md")
+    assert set(reference.setting_meanings()) == set(Config.__struct_fields__)
+    for name in (*Config.__struct_fields__, *(each.name for each in (*EFFECTIVE, *HARMLESS))):
+        assert f"| `{name}` |" in page
+    assert all(each.effect for each in (*EFFECTIVE, *HARMLESS))
+
+
+def test_every_command_and_option() -> None:
+    page = committed("commands.md")
+    for name, command in reference.all_commands(main.main, "boreal"):
+        assert f"## {name}\n" in page
+        assert command.help
+        for parameter in command.params:
+            assert (
+                parameter.opts[0]
+                if parameter.param_type_name == "option"
+                else parameter.metavar or parameter.opts[0].upper()
+            ) in page
+
+
+def test_every_metric() -> None:
+    page = committed("metrics.md")
+    for metric in METRICS:
+        assert f"`{metric.name}" in page
+        assert metric.help.endswith(".")
+
+
+def test_every_sqlstate_has_postgresqls_name() -> None:
+    found = reference.sqlstates()
+    assert set(found) == set(reference.CONDITIONS)
+    for state, name in reference.CONDITIONS.items():
+        if state.startswith("01") or state in ("00000", "XX000"):
+            continue  # psycopg knows no warnings
+        expected = re.sub(r"(?<!^)(?=[A-Z])", "_", psycopg.errors.lookup(state).__name__).lower()
+        assert name.replace("_", "") == expected.rstrip("_").replace("_", "")
+
+
+def test_every_error_class_is_documented() -> None:
+    page = committed("errors.md")
+    for each in reference.error_classes():
+        assert each.__doc__
+        assert f"{each.__module__}.{each.__name__}" in page
+
+
+def test_every_exit_status_is_in_operating() -> None:
+    operating = (reference.ROOT / "docs" / "operating.md").read_text("utf-8")
+    for status in (
+        0,
+        exit_status.EXIT_ERROR,
+        exit_status.EXIT_JOURNAL,
+        exit_status.EXIT_VIEW,
+        exit_status.EXIT_FAILURE,
+    ):
+        assert f"| {status} |" in operating
+
+
+def test_links_lead_somewhere() -> None:
+    for page in (reference.ROOT / "README.md", *(reference.ROOT / "docs").rglob("*.md")):
+        for target in re.findall(r"\]\(([^)#]+)", page.read_text("utf-8")):
+            if "://" not in target:
+                assert (page.parent / target).exists(), f"{page}: {target}"

@@ -1,0 +1,341 @@
+"""`boreal hosts` without any host: what an inventory may say, what is wrong with a host, and what would change on it.
+
+Method: inventories as a person would write them, and hosts as they describe themselves. tests/hosts does it all on real ones.
+"""
+
+from __future__ import annotations
+
+import subprocess
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from deploy.certificates import make_authority, make_token_key
+from deploy.config import ConfigError
+from deploy.hosts import credentials, package, plan
+from deploy.hosts.checks import Facts, judge
+from deploy.hosts.inventory import ACCESS_FILES, BACKUP_FILE, CONFIGURATION, SOCKET_UNIT, Inventory, kept_beside, read
+from deploy.hosts.nodes import IDLE, NO_BACKUP, backup_state, problems
+from deploy.hosts.package import Package
+from deploy.hosts.plan import Effect
+from tests.deploy.monitoring.test_status import status
+
+SHOP = """
+cluster = "shop"
+[settings]
+retention_hours = 48
+[hosts.n1]
+address = "10.0.1.1"
+region = "north"
+[hosts.n2]
+address = "db2.example"
+region = "south"
+settings = { pg_port = 5432 }
+[hosts.n3]
+address = "10.0.3.1"
+region = "east"
+witness = true
+"""
+PACKAGE = Package("0.2.0-new", "0.2.0", "3.11", "x86_64", "2.34")
+BARE = Facts(
+    python="3.11.2",
+    interpreters=["3.11"],
+    machine="x86_64",
+    libc="2.36",
+    is_root=True,
+    has_systemd=True,
+    has_cpp_library=True,
+    memory_bytes=8 << 30,
+    disk_free_bytes=100 << 30,
+    synchronization_ms=1.0,
+    time=0.0,
+    clock_is_synchronized=True,
+    is_active=False,
+    has_data=False,
+    home_of_user="",
+    release="",
+    releases=[],
+    files={},
+    taken={"10.0.1.1:7433": "", "127.0.0.1:8433": "", "10.0.1.1:5433": ""},
+)
+
+
+@pytest.fixture
+def file(tmp_path: Path) -> Path:
+    return tmp_path / "shop.toml"
+
+
+@pytest.fixture
+def shop(file: Path) -> Inventory:
+    file.write_text(SHOP)
+    return read(file)
+
+
+def test_configurations_agree(shop: Inventory) -> None:
+    nodes = [shop.node(name) for name in shop.hosts]
+    assert [node.node_id for node in nodes] == [1, 2, 3]
+    assert len({node.members for node in nodes}) == 1
+    assert [node.peer_address for node in nodes] == [("10.0.1.1", 7433), ("db2.example", 7433), ("10.0.3.1", 7433)]
+    assert [node.is_witness for node in nodes] == [False, False, True]
+    assert [node.pg_port for node in nodes] == [5433, 5432, 5433]
+    assert {node.retention_hours for node in nodes} == {48}
+    assert {node.authentication for node in nodes} == {"scram"}
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "message"),
+    [
+        ("retention_hours = 48", "retention_hour = 48", "n1: .*retention_hour"),
+        ("retention_hours = 48", "retention_hours = -1", "n1: .*retention_hours"),
+        ("retention_hours = 48", "node_id = 7", "settings: node_id follows from the inventory"),
+        ("pg_port = 5432", 'region = "x"', "hosts.n2.settings: region follows from the inventory"),
+        ("witness = true", "witness = 1", r"hosts\[\.\.\.\]\.witness|witness"),
+        ('region = "north"', "", "region"),
+        ("[hosts.n2]", "[hosts.'n 2']", "pattern|regex"),
+        ("10.0.3.1", "10.0.1.1", "10.0.1.1:7433 is there twice"),
+        ("witness = true", "witness = true\ngateway = true", "n3: a witness has no clients"),
+        ("retention_hours = 48", 'hba_file = "missing"', "missing.*No such file"),
+        ('cluster = "shop"', "cluster = ", "Invalid value"),
+    ],
+)
+def test_wrong_inventory(file: Path, before: str, after: str, message: str) -> None:
+    assert before in SHOP
+    file.write_text(SHOP.replace(before, after))
+    with pytest.raises(ConfigError, match=message) as raised:
+        read(file)
+    assert str(file) in str(raised.value)
+
+
+def test_a_good_host(shop: Inventory) -> None:
+    assert judge(shop.node("n1"), BARE, PACKAGE, 0.0) == []
+
+
+@pytest.mark.parametrize(
+    ("change", "ahead_seconds", "stops", "words"),
+    [
+        ({"interpreters": ["3.13"]}, 0.0, True, "is for Python 3.11 in /usr/bin, and here is 3.13"),
+        ({"machine": "aarch64"}, 0.0, True, "is for x86_64, not for aarch64"),
+        ({"libc": "2.31"}, 0.0, True, "needs glibc 2.34, and here is 2.31"),
+        ({"has_cpp_library": False}, 0.0, True, "libstdc++6"),
+        ({"has_systemd": False}, 0.0, True, "systemd does not run"),
+        ({"taken": {"10.0.1.1:5433": "Address already in use"}}, 0.0, True, "nobody can listen on 10.0.1.1:5433"),
+        ({"disk_free_bytes": 1 << 20}, 0.0, True, "only 1 MB are free"),
+        ({"memory_bytes": 512 << 20}, 0.0, False, "512 MB of memory"),
+        ({"synchronization_ms": 100.0}, 0.0, False, "100 ms for a write"),
+        ({}, 90.0, True, "+90 s off"),
+        ({}, -2.0, False, "-2.0 s off"),
+        ({"clock_is_synchronized": False}, 0.0, False, "run chrony"),
+        ({"home_of_user": "/home/boreal"}, 0.0, True, "another user boreal"),
+        ({"has_data": True}, 0.0, True, "without a configuration"),
+        ({"files": {CONFIGURATION: 'cluster = "other"'}}, 0.0, True, "whose cluster is other, not shop"),
+        ({"files": {CONFIGURATION: "node_id = 2"}}, 0.0, True, "whose node_id is 2, not 1"),
+        ({"files": {CONFIGURATION: "="}}, 0.0, True, "cannot be read"),
+    ],
+)
+def test_what_is_wrong_with_a_host(
+    shop: Inventory, change: dict[str, object], ahead_seconds: float, stops: bool, words: str
+) -> None:
+    (finding,) = judge(shop.node("n1"), msgspec.structs.replace(BARE, **change), PACKAGE, ahead_seconds)
+    assert finding.stops == stops
+    assert words in finding.text
+
+
+def test_plans(shop: Inventory) -> None:
+    text = shop.configuration("n1")
+    texts = {CONFIGURATION: text}
+    made = {"members": {"node.pem": "…"}}
+    first = plan.make("n1", BARE, "0.2.0-new", texts, made)
+    assert (first.unpacks, first.activates, first.effect) == (True, True, Effect.START)
+    assert set(first.files) == {CONFIGURATION, "/etc/boreal/members/node.pem"}
+
+    runs = msgspec.structs.replace(
+        BARE, is_active=True, has_data=True, release="0.2.0-new", releases=["0.2.0-new"], files={CONFIGURATION: text}
+    )
+    assert plan.make("n1", runs, "0.2.0-new", texts, {}).is_empty
+    assert plan.make("n1", runs, "0.2.0-new", texts, made).effect is Effect.RELOAD
+
+    shorter = {CONFIGURATION: text.replace("retention_hours = 48", "retention_hours = 24")}
+    changed = plan.make("n1", runs, "0.2.0-new", shorter, {})
+    assert changed.effect is Effect.RESTART
+    assert "retention_hours = 24 (was 48)" in changed.sentences[0]
+
+    moved = plan.make("n1", runs, "0.2.0-new", {CONFIGURATION: text.replace("db2.example", "10.0.2.2")}, {})
+    assert (moved.effect, moved.is_empty) == (Effect.NONE, False)  # where to look for others is read at the next start
+
+    newer = plan.make("n1", runs, "0.3.0", texts, {})
+    assert (newer.unpacks, newer.effect) == (True, Effect.RESTART)
+    assert newer.sentences == ["install 0.3.0 in place of 0.2.0-new", "restart the node"]
+
+
+GATEWAY = """
+[hosts.g1]
+address = "10.0.1.9"
+region = "north"
+gateway = true
+[hosts.n4]
+address = "10.0.4.1"
+region = "west"
+[hosts.g2]
+address = "g2.example"
+region = "south"
+gateway = true
+settings = { pg_port = 5432, idle_exit_seconds = 0 }
+"""
+
+
+def test_gateways(file: Path) -> None:
+    """They have no vote, and nobody's number changes when one comes."""
+    file.write_text(SHOP + GATEWAY)
+    shop = read(file)
+    assert [shop.node(name).node_id for name in shop.hosts] == [1, 2, 3, 1023, 4, 1022]
+    node = shop.node("g1")
+    assert [member.name for member in node.members] == ["n1", "n2", "n3", "n4"]
+    assert (node.own_member, node.joins, node.peer_address) == (None, True, ("10.0.1.9", 7433))
+    assert (set(node.roles), node.idle_exit_seconds, shop.node("g2").idle_exit_seconds) == (
+        {"storage", "frontend"},
+        300,
+        0,
+    )
+    assert "\nListenStream=10.0.1.9:5433\n" in shop.files("g1", file.parent)[SOCKET_UNIT]
+    assert "\nListenStream=5432\n" in shop.files("g2", file.parent)[SOCKET_UNIT]
+    assert SOCKET_UNIT not in shop.files("n1", file.parent)
+
+    file.write_text('cluster = "shop"' + GATEWAY.partition("[hosts.n4]")[0])
+    with pytest.raises(ConfigError, match="only gateways"):
+        read(file)
+
+
+RULES = "local all postgres peer\nhostssl all app all token\nhostssl all all all cert\n"
+
+
+def test_who_may_come_in(file: Path) -> None:
+    """Files beside the inventory are read as a node would, and each host gets copies; changing them later restarts nothing."""
+    directory = file.parent
+    (directory / "pg_hba.conf").write_text(RULES)
+    make_token_key(directory / "tokens")
+    make_authority(directory / "people")
+    names = 'hba_file = "pg_hba.conf"\ntoken_keys_file = "tokens/token.pem"\ntls_client_ca_file = "people/ca.pem"\n'
+    file.write_text(SHOP.replace("retention_hours = 48\n", names))
+    shop = read(file)
+    texts = shop.files("n1", directory)
+    assert texts[ACCESS_FILES["hba_file"]] == RULES
+    assert shop.node("n1").hba_file == ACCESS_FILES["hba_file"]
+    assert list(shop.files("n3", directory)) == [CONFIGURATION]  # a witness lets nobody in
+    runs = msgspec.structs.replace(BARE, is_active=True, has_data=True, release="r", releases=["r"], files=texts)
+    assert plan.make("n1", runs, "r", texts, {}).is_empty
+    more = plan.make("n1", runs, "r", texts | {ACCESS_FILES["hba_file"]: "# new"}, {})
+    assert (more.effect, more.sentences[0]) == (Effect.RELOAD, "write /etc/boreal/access/pg_hba.conf")
+
+    for rules, message in (
+        ("local all postgres pear", "line 1: invalid authentication method"),
+        ("hostssl all all all token", "comes in as postgres by the Unix socket"),
+        ("local all all scram-sha-256", "comes in as postgres by the Unix socket"),
+    ):
+        (directory / "pg_hba.conf").write_text(rules)
+        with pytest.raises(ConfigError, match=message):
+            read(file)
+    (directory / "pg_hba.conf").write_text(RULES)
+    (directory / "people" / "ca.pem").write_text("none")
+    with pytest.raises(ConfigError, match=r"tls_client_ca_file .*people/ca\.pem"):
+        read(file)
+
+
+def test_problems_of_all() -> None:
+    """Each sentence once, whoever says it; hosts that do not answer are a problem, gateways that nobody uses are none."""
+    n1, n2 = status(), status()
+    n1.problems, n2.problems = (
+        ["The disk is slow.", "n3 cannot be reached from here."],
+        ["n3 cannot be reached from here."],
+    )
+    assert problems({"n1": n1, "n2": n2, "n3": "No route to host", "g1": IDLE}) == [
+        "n1: The disk is slow.",
+        "n1, n2: n3 cannot be reached from here.",
+        "n3: does not answer: No route to host",
+    ]
+
+
+def test_certificates(file: Path) -> None:
+    kept = kept_beside(file)
+    members, clients = (credentials.authority(kept, kind) for kind in credentials.KINDS)
+    assert credentials.authority(kept, "members") == members
+    files = credentials.make(members, "n1", "10.0.1.1")
+    issuer = files["ca.pem"]
+    assert credentials.is_good(files["node.pem"], issuer, "n1", "10.0.1.1")
+    assert not credentials.is_good("", issuer, "n1", "10.0.1.1")
+    assert not credentials.is_good(files["node.pem"], issuer, "n1", "10.0.1.2")
+    assert not credentials.is_good(files["node.pem"], (clients / "ca.pem").read_text(), "n1", "10.0.1.1")
+    assert not list(kept.rglob("*node*"))  # keys of nodes do not stay here
+
+
+KEY = "age1" + "q" * 58
+BACKUP = f"""
+[backup]
+target = "s3://backups/shop"
+encrypt_to = ["{KEY}", "ssh-ed25519 AAAAC3Nz ann@desk"]
+credentials_file = "s3.env"
+keep_days = 30
+"""
+
+
+@pytest.fixture
+def backed_up(file: Path) -> Inventory:
+    file.with_name("s3.env").write_text("# of the bucket\nexport AWS_SECRET_ACCESS_KEY='a \"$b`\\c'\n")
+    file.write_text(SHOP + BACKUP)
+    return read(file)
+
+
+def test_the_backup_environment(backed_up: Inventory, file: Path) -> None:
+    assert [BACKUP_FILE in backed_up.files(name, file.parent) for name in backed_up.hosts] == [True, True, False]
+    script = backed_up.files("n1", file.parent)[BACKUP_FILE]
+    script += 'printf "%s\\n" "$AWS_SECRET_ACCESS_KEY" "$BACKUP_TARGET" "$BACKUP_KEEP_DAYS" "$BACKUP_OPTIONS"'
+    assert subprocess.run(["sh", "-c", script], capture_output=True, text=True, check=True).stdout.splitlines() == [
+        'a "$b`\\c',
+        "s3://backups/shop",
+        "30",
+        f"--every 5 --encrypt-to {KEY} --encrypt-to 'ssh-ed25519 AAAAC3Nz'",
+    ]
+
+
+@pytest.mark.usefixtures("backed_up")
+@pytest.mark.parametrize(
+    ("before", "after", "message"),
+    [
+        ("encrypt_to =", "# ", "encrypt_to"),
+        (KEY, "AGE-SECRET-KEY-1", "entry 1 is no public key"),
+        ("s3://backups/shop", "/mnt/backups", "backup.target"),
+        ("s3.env", "missing.env", "missing.env"),
+        ("s3.env", "shop.toml", "line 2 is not NAME=value"),
+    ],
+)
+def test_backup_sections_that_do_not_fit(file: Path, before: str, after: str, message: str) -> None:
+    file.write_text(SHOP + BACKUP.replace(before, after))
+    with pytest.raises(ConfigError, match=message):
+        read(file)
+
+
+def test_the_backup_starts_and_stops_without_the_node(backed_up: Inventory, file: Path) -> None:
+    wanted = backed_up.files("n1", file.parent)
+    without = {CONFIGURATION: wanted[CONFIGURATION]}
+
+    def planned(present: dict[str, str], texts: dict[str, str], *, is_active: bool) -> tuple[Effect, str]:
+        facts = msgspec.structs.replace(BARE, is_active=True, release="r", files=present, backup_is_active=is_active)
+        made = plan.make("n1", facts, "r", texts, {})
+        return made.effect, made.backup
+
+    assert planned(without, wanted, is_active=False) == (Effect.NONE, "start")
+    assert planned(wanted, wanted, is_active=False) == (Effect.NONE, "start")
+    assert planned(wanted, wanted, is_active=True) == (Effect.NONE, "")
+    assert planned(wanted, without, is_active=True) == (Effect.NONE, "stop")
+
+
+def test_status_says_when_there_is_no_backup(backed_up: Inventory) -> None:
+    without, with_backup = status(), msgspec.structs.replace(status(), backup_at="2026-01-31T12:00:00Z")
+    assert backup_state(msgspec.structs.replace(backed_up, backup=None), {"n1": without}) == [NO_BACKUP]
+    missing, last = backup_state(backed_up, {"n1": with_backup, "n2": without, "n3": without})
+    assert missing.startswith("n2: There is no backup")
+    assert "2026-01-31T12:00:00Z" in last
+
+
+def test_the_package_has_what_backups_need() -> None:
+    assert {"obstore", "pyrage"} <= {requirement.partition("=")[0] for requirement in package._requirements()}

@@ -1,0 +1,127 @@
+"""`boreal status` says in sentences what is wrong.
+
+Goal: nothing is said of a healthy node, and each fault is named. Method: reports made by hand, and a real node whose disk is slowed.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping
+from pathlib import Path
+
+import psycopg
+import pytest
+
+from deploy.certificates import certificates_end, make_authority, make_node
+from deploy.config import Config
+from deploy.monitoring.diagnostics import REFUSED_PER_MINUTE_MAX, problems_of
+from deploy.monitoring.status import MemberStatus, NodeStatus, fetch_status
+from deploy.sandbox.faults import FaultSettings, write_faults
+from tests.deploy.monitoring.test_status import status
+from tests.server import Server
+
+DAY = 86_400
+
+
+def member(status: NodeStatus, name: str) -> MemberStatus:
+    assert status.cluster is not None
+    return next(each for each in status.cluster.members if each.name == name)
+
+
+def healthy() -> NodeStatus:
+    made = status()
+    member(made, "n3").connected = True
+    member(made, "n3").entries_behind = 0
+    return made
+
+
+def test_a_healthy_node_has_none() -> None:
+    assert not list(problems_of(healthy(), {"tls_certificate_file": time.time() + 60 * DAY}))
+
+
+def test_each_is_named() -> None:
+    ill = healthy()
+    ill.waiting_for = "a majority of the members"
+    ill.disk_ms = 103.2
+    ill.journal_held_by = "a replication slot"
+    ill.refused_per_minute, ill.refused_for = 61, "counters"
+    assert ill.cluster is not None
+    ill.cluster.clock_distrusted = True
+    member(ill, "n2").entries_behind = 12_345
+    member(ill, "n2").disk_ms = 140.4
+    member(ill, "n3").connected = False
+    member(ill, "n4").clock_offset_us = -312_000
+    certificates: Mapping[str, float] = {
+        "peer_certificate_file": time.time() + 7.1 * DAY,
+        "tls_certificate_file": time.time() - 2.1 * DAY,
+    }
+    said = list(problems_of(ill, certificates))
+    for place, words in enumerate(
+        (
+            ("not ready", "a majority"),
+            ("The disk is slow", "103 ms", "because n1 leads"),
+            ("n3 (10.0.0.3:7433)", "cannot be reached"),
+            ("cannot lose another member",),
+            ("The disk of n2", "140 ms", "Clients of n2"),
+            ("n2 lags", "12,345"),
+            ("clock of n4", "312 ms behind"),
+            ("This host's clock", "wrong"),
+            ("peer_certificate_file", "ends in 7 days"),
+            ("tls_certificate_file", "ended 2 days ago"),
+            ("61 transactions", "rows of counters"),
+            ("journal", "a replication slot"),
+        )
+    ):
+        assert all(word in said[place] for word in words), said[place]
+    assert len(said) == 12
+
+
+def test_who_is_cut_off_says_so_once() -> None:
+    alone = healthy()
+    assert alone.cluster is not None
+    alone.cluster.has_majority = False
+    for other in ("n2", "n3", "n4"):
+        member(alone, other).connected = False
+    (said,) = problems_of(alone, {})
+    assert "reaches none of the others (n2, n3)" in said
+
+
+def test_when_certificates_end(tmp_path: Path) -> None:
+    make_authority(tmp_path)
+    make_node("n1", ["127.0.0.1"], tmp_path, tmp_path, days=10)
+    file = str(tmp_path / "n1.pem")
+    ends = certificates_end(Config(tls_certificate_file=file, tls_client_ca_file=str(tmp_path / "none")))
+    assert ends == {"tls_certificate_file": pytest.approx(time.time() + 10 * DAY, abs=DAY / 2)}
+
+
+def test_a_slow_disk_is_seen_and_forgotten(tmp_path: Path) -> None:
+    faults = tmp_path / "faults.json"
+    write_faults(faults, FaultSettings(disk_delay_ms=60))
+    with Server(faults_file=str(faults)) as server, server.connect() as connection:
+        url = f"http://127.0.0.1:{server.http_port}"
+        connection.execute("create table t (id int primary key)")
+        for number in range(10):
+            connection.execute("insert into t values (%s)", (number,))
+        (said,) = fetch_status(url).problems
+        assert said.startswith("The disk is slow")
+        write_faults(faults, FaultSettings())
+        number = 10
+        while fetch_status(url).problems:  # the pace of this machine's own disk is not ours to say
+            connection.execute("insert into t values (%s)", (number,))
+            number += 1
+
+
+def test_rows_that_many_want_are_seen() -> None:
+    with Server() as server, server.connect() as winner, server.connect(autocommit=False) as loser:
+        winner.execute("create table counters (id int primary key, n int)")
+        winner.execute("insert into counters values (1, 0)")
+        loser.isolation_level = psycopg.IsolationLevel.REPEATABLE_READ
+        for _ in range(REFUSED_PER_MINUTE_MAX + 1):
+            loser.execute("select n from counters")
+            winner.execute("update counters set n = n + 1")
+            with pytest.raises(psycopg.errors.SerializationFailure):
+                loser.execute("update counters set n = n + 1")
+                loser.commit()
+            loser.rollback()
+        said = fetch_status(f"http://127.0.0.1:{server.http_port}").problems
+        assert any("rows of counters" in each for each in said)

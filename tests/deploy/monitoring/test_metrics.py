@@ -1,0 +1,180 @@
+"""GET /metrics: values with and without labels, of a node that serves and of a witness.
+
+Method: a node in this process, a client, and Prometheus' own parser; the witness is a journal's report made by hand.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import subprocess
+import sys
+import threading
+import time
+import urllib.request
+from collections.abc import Iterator
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import msgspec
+import psycopg
+import pytest
+from prometheus_client import CollectorRegistry, generate_latest
+from prometheus_client.parser import text_string_to_metric_families
+
+from deploy.backup.status_file import FILE, read_record, write_record
+from deploy.config import Config, MemberSetting
+from deploy.monitoring.loop_lag import LoopWaiting
+from deploy.monitoring.metrics import METRICS, NodeMetrics
+from deploy.monitoring.status import fetch_status
+from deploy.node.server import Node
+from journal.histogram import Histogram
+from tests.deploy.monitoring.test_status import REPORT
+
+Samples = dict[tuple[str, tuple[str, ...]], float]
+
+
+def samples(text: str) -> Samples:
+    families = text_string_to_metric_families(text)
+    return {(each.name, tuple(each.labels.values())): each.value for family in families for each in family.samples}
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Iterator[Node]:
+    """A node on a thread of its own."""
+    loop = asyncio.new_event_loop()
+    thread = threading.Thread(target=loop.run_forever)
+    thread.start()
+
+    async def make() -> Node:
+        node = Node(Config(data_directory=str(tmp_path), pg_port=0, http_port=0))
+        await node.start()
+        return node
+
+    try:
+        node = asyncio.run_coroutine_threadsafe(make(), loop).result()
+        yield node
+        asyncio.run_coroutine_threadsafe(node.stop(), loop).result()
+    finally:
+        loop.call_soon_threadsafe(loop.stop)
+        thread.join()
+        loop.close()
+
+
+def scrape(node: Node) -> Samples:
+    with urllib.request.urlopen(f"http://127.0.0.1:{node.http_port}/metrics") as answer:
+        return samples(answer.read().decode())
+
+
+def test_a_node_counts_errors_and_shows_the_view_without_writing(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    written = []
+    division = ("boreal_errors_total", ("22012",))
+    with psycopg.connect(f"host=127.0.0.1 port={node.pg_port} user=postgres", autocommit=True) as client:
+        client.execute("create table t (a int primary key)")
+        before = scrape(node)
+        for _ in range(2):
+            with pytest.raises(psycopg.errors.DivisionByZero):
+                client.execute("select 1 / 0")
+        monkeypatch.setattr(type(node.view), "written_database", lambda view: written.append(view))
+        after = scrape(node)
+        monkeypatch.undo()
+    assert not written
+    assert after[division] - before.get(division, 0) == 2
+    assert after["boreal_sessions", ()] == 1
+    assert (
+        after["boreal_transactions_total", ("rolled back",)] - before["boreal_transactions_total", ("rolled back",)]
+        == 2
+    )
+    assert after["boreal_view_position_total", ()] >= 1
+    assert after["boreal_view_memtable_bytes", ()] > 0
+    names = {name for name, _ in after}
+    missing = {each.name for each in METRICS if not each.labels and not names.issuperset(each.series)}
+    assert missing == {"boreal_backup_timestamp_seconds", "boreal_backup_overdue", "boreal_replication_lag_seconds"}
+
+
+def test_what_takes_long_is_measured(node: Node) -> None:
+    with psycopg.connect(f"host=127.0.0.1 port={node.pg_port} user=postgres", autocommit=True) as client:
+        client.execute("create table t (a int primary key)")
+        before = scrape(node)
+        for number in range(20):
+            client.execute("insert into t values (%s)", (number,))
+        client.execute("select * from t")
+        assert node.gateway is not None
+        loop = node.replica.lifetime.loop
+        loop.call_soon_threadsafe(time.sleep, 1.1)
+        client.execute("insert into t values (20)")
+        while scrape(node)["boreal_loop_wait_seconds_sum", ()] - before["boreal_loop_wait_seconds_sum", ()] < 0.8:
+            time.sleep(0.05)
+        after = scrape(node)
+    grown = {key: after[key] - before.get(key, 0) for key in after}
+    assert grown["boreal_commit_seconds_count", ()] == 21
+    assert grown["boreal_commit_seconds_sum", ()] > 0
+    assert grown["boreal_log_synchronization_seconds_count", ()] >= 21
+    # One who came at its beginning waited for more than a second, others for less; all are counted.
+    assert grown["boreal_loop_wait_seconds_count", ()] - grown["boreal_loop_wait_seconds_bucket", ("0.25",)] >= 3
+
+
+def test_the_loop_is_asked_as_often_while_it_is_kept() -> None:
+    async def keep() -> LoopWaiting:
+        waiting = LoopWaiting()
+        waiting.start()
+        asyncio.get_running_loop().call_soon(time.sleep, 1.3)
+        await asyncio.sleep(0.01)
+        waiting.stop()
+        return waiting
+
+    buckets = dict(asyncio.run(keep()).waits.buckets)
+    assert buckets["+Inf"] >= 5
+    assert buckets["+Inf"] - buckets["1.0"] >= 1
+
+
+def test_a_backup_that_has_ended_is_noticed(
+    node: Node, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    url = f"http://127.0.0.1:{node.http_port}"
+    assert ("boreal_backup_overdue", ()) not in scrape(node)
+    target = tmp_path_factory.mktemp("backup")
+    subprocess.run([sys.executable, "-m", "deploy.cli", "backup", target, "--data", tmp_path], check=True)
+    found = scrape(node)
+    assert found["boreal_backup_overdue", ()] == 0
+    assert found["boreal_backup_timestamp_seconds", ()] == pytest.approx(time.time(), abs=60)
+    assert not fetch_status(url).problems
+    record = read_record(tmp_path)
+    assert record is not None
+    for again_seconds, days in ((5.0, 0.05), (86_400.0, 2)):
+        for share, is_overdue in ((0.1, 0), (1.0, 1)):
+            old = msgspec.structs.replace(record, at=time.time() - share * days * 86_400, again_seconds=again_seconds)
+            (tmp_path / FILE).write_bytes(msgspec.json.encode(old))
+            assert scrape(node)["boreal_backup_overdue", ()] == is_overdue
+    (said,) = fetch_status(url).problems
+    assert said.startswith(f"The last backup, to {target}, is 2 days old.")
+
+
+def test_no_secret_of_a_target_is_written_down(tmp_path: Path) -> None:
+    write_record(tmp_path, "https://me:secret@host/bucket/folder?sig=secret#secret", 5)
+    record = read_record(tmp_path)
+    assert record is not None
+    assert record.target == "https://host/bucket/folder"
+    assert [path.name for path in tmp_path.iterdir()] == [FILE]
+
+
+def test_a_witness_shows_members_and_no_clients() -> None:
+    witness: Any = SimpleNamespace(
+        gateway=None,
+        retention=None,
+        is_ready=True,
+        config=Config(members=(MemberSetting("n1", "127.0.0.1", 1), MemberSetting("n2", "127.0.0.1", 2))),
+        replica=SimpleNamespace(
+            report=lambda: REPORT,
+            driver=SimpleNamespace(disk_seconds=0.001, synchronizations=Histogram()),
+            reads=SimpleNamespace(clock_watch=SimpleNamespace(distrusted=False), lag=Histogram()),
+        ),
+        loop_waiting=LoopWaiting(),
+    )
+    registry = CollectorRegistry()
+    registry.register(NodeMetrics(witness))
+    found = samples(generate_latest(registry).decode())
+    assert found["boreal_member_entries_behind", ("n2",)] == 2
+    assert (found["boreal_member_connected", ("n2",)], found["boreal_member_connected", ("n3",)]) == (1, 0)
+    assert found["process_resident_memory_bytes", ()] > 0
+    assert ("boreal_sessions", ()) not in found
