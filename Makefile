@@ -33,13 +33,13 @@ lint: $(VENV)/.test-ready
 # For after every change: all tests of these folders but those marked `long`. What is slowest is shown at the end: if that is more than a
 # second, it wants the mark.
 CHECKED := tests/test_layering.py tests/journal tests/storage tests/frontend/types tests/frontend/sql/functions tests/frontend/sql \
-	tests/frontend/sql/system_catalog tests/frontend/wire tests/compat/test_sql.py tests/compat/test_later.py
+	tests/frontend/sql/system_catalog tests/frontend/wire tests/compat/test_sql.py tests/compat/test_newer_functions.py
 
 check: lint
 	$(BIN)/python -m pytest -n 2 --dist loadgroup -m 'not long' --durations=5 --durations-min=1 $(CHECKED)
 
 # Tests of whole clusters of processes follow one another in one story, and want the machine for themselves.
-CLUSTERS := tests/cluster/test_three_regions.py tests/cluster/test_turns.py tests/cluster/test_local_cluster.py tests/cluster/chaos
+CLUSTERS := tests/cluster/test_three_regions.py tests/cluster/test_lock_waits.py tests/cluster/test_local_cluster.py tests/cluster/chaos
 APART := $(CLUSTERS:%=--ignore=%) --ignore=tests/hosts
 
 # Three at once on two cores: a fifth of the time a test waits, for a disk or a node.

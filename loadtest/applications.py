@@ -22,8 +22,8 @@ from pathlib import Path
 import psycopg
 
 from loadtest.application_queries import QUERIES, Query
-from loadtest.loaded import loaded_servers
-from loadtest.processor import Times, processor_seconds
+from loadtest.cpu_time import Times, processor_seconds
+from loadtest.datasets import loaded_servers
 from loadtest.shop import ORDERS, Shop, load
 from loadtest.target import Target
 

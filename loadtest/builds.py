@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from loadtest.processor import processor_seconds
+from loadtest.cpu_time import processor_seconds
 from loadtest.target import Target
 
 ROOT = Path(__file__).parent.parent

@@ -19,8 +19,8 @@ from pathlib import Path
 import psycopg
 
 from loadtest.compare import boreal_server
+from loadtest.cpu_time import Times, processor_seconds
 from loadtest.postgresql import PostgresServer, client
-from loadtest.processor import Times, processor_seconds
 from loadtest.target import Target, free_port
 
 COLUMNS = "id int, customer int, name text, city text, born date, score numeric, visits bigint, is_open boolean, note text, changed timestamptz"

@@ -34,8 +34,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from loadtest.builds import ROOT, checkout, start_command, wait_until_idle
+from loadtest.cpu_time import processor_seconds
 from loadtest.postgresql import PostgresServer, client
-from loadtest.processor import processor_seconds
 from loadtest.target import Target, foreign_environment, free_port
 
 SCRIPTS = {"select-only": ["-S"], "tpcb-like": [], "simple-update": ["-N"]}

@@ -15,8 +15,8 @@ import time
 from statistics import median
 
 from loadtest.compare import SCRIPTS, boreal_server, measure, run
+from loadtest.cpu_time import processor_seconds
 from loadtest.postgresql import PostgresServer
-from loadtest.processor import processor_seconds
 from loadtest.replication import Consumer, ReplicationClient
 from loadtest.target import Target, free_port
 

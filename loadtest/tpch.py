@@ -25,8 +25,8 @@ from pathlib import Path
 
 import psycopg
 
-from loadtest.loaded import Connection, connect, loaded_servers
-from loadtest.processor import Times, processor_seconds
+from loadtest.cpu_time import Times, processor_seconds
+from loadtest.datasets import Connection, connect, loaded_servers
 from loadtest.target import Target
 from loadtest.tpch_queries import QUESTIONS, Question, text
 

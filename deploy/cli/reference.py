@@ -296,8 +296,8 @@ def commands_page() -> str:
         parts.append(f"## {context.info_name}\n\n```\n{command.get_help(context)}\n```\n")
     parts.append(
         "The scripts of loadtest/ are run from a checkout: `python -m loadtest.compare --help`, "
-        "`python -m loadtest.figures --help`, `python -m loadtest.regions --help`,\n"
-        "`python -m loadtest.neighbours --help`.\n"
+        "`python -m loadtest.single_node --help`, `python -m loadtest.regions --help`,\n"
+        "`python -m loadtest.noisy_neighbor --help`.\n"
     )
     return "\n".join(parts)
 

@@ -24,8 +24,8 @@ from pathlib import Path
 import psycopg
 
 from loadtest.compare import boreal_server
+from loadtest.cpu_time import processor_seconds
 from loadtest.postgresql import PostgresServer
-from loadtest.processor import processor_seconds
 from loadtest.target import Target, foreign_environment, free_port
 from loadtest.tpcc.conditions import violated
 from loadtest.tpcc.tables import load

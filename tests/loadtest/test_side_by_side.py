@@ -48,7 +48,7 @@ def test_compare(tmp_path: Path) -> None:
 @pytest.mark.skipif(not os.environ.get("BOREAL_SOAK"), reason="BOREAL_SOAK=1 runs it")
 @pytest.mark.xdist_group("side_by_side")
 def test_figures(tmp_path: Path) -> None:
-    output = run("loadtest.figures", "--rows", "20000", "--seconds", "1", "--json", str(tmp_path / "figures"))
+    output = run("loadtest.single_node", "--rows", "20000", "--seconds", "1", "--json", str(tmp_path / "figures"))
     assert "rows/s" in output
     figures = json.loads((tmp_path / "figures").read_text())
     assert figures["boreal"]["copy_rows_per_second"] > 10_000

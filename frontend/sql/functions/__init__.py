@@ -16,7 +16,7 @@ asks a PostgreSQL about it by itself, or says what it needs for that.
 1. `frontend/builtin/newer_functions.py`: a line with what pg_proc says of it in that release. The tests' environment has a PostgreSQL 18 (`INSTALLED_LATER` in
    loadtest/postgresql.py); its `share/postgresql/postgres.bki` has the OID.
 2. Its chapter here: the function, as above.
-3. `tests/compat/later.txt`: some calls with that release's answers; `tests/compat/test_later.py` records them.
+3. `tests/compat/later.txt`: some calls with that release's answers; `tests/compat/test_newer_functions.py` records them.
 4. `docs/compatibility.md`, "Functions of later releases": its name.
 """
 

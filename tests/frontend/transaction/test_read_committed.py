@@ -1,6 +1,6 @@
 """Faults that READ COMMITTED invites, and that no comparison with PostgreSQL shows.
 
-What else can go wrong is seen by tests/compat/test_interleavings.py, tests/cluster/test_turns.py and the simulation.
+What else can go wrong is seen by tests/compat/test_interleavings.py, tests/cluster/test_lock_waits.py and the simulation.
 """
 
 from __future__ import annotations

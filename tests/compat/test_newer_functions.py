@@ -1,7 +1,7 @@
 """Functions of PostgreSQL releases after 16 answer as those releases do.
 
 Method: `later.txt` has calls, each with the answer of a PostgreSQL 18 in the line below it. The oracle of the other tests is too old to be
-asked, so answers are recorded, by `python -m tests.compat.test_later`: write the calls, record, and read what the difference is.
+asked, so answers are recorded, by `python -m tests.compat.test_newer_functions`: write the calls, record, and read what the difference is.
 It asks the PostgreSQL 18 that comes with the oracle's wheel.
 """
 

@@ -1,10 +1,10 @@
 """Who waits for whom: point reads and one-row UPDATEs of others, beside statements that are hostile or heavy.
 
-    python -m loadtest.neighbours                     all statements, on one node                    (10 to 20 minutes)
-    python -m loadtest.neighbours --nodes 3           on the leader of three
-    python -m loadtest.neighbours --quick             smaller tables, less patience                  (3 minutes)
-    python -m loadtest.neighbours --only regex        statements whose name contains it; may be repeated
-    python -m loadtest.neighbours --nodes postgresql  what PostgreSQL does, and that the expected answers are its own
+    python -m loadtest.noisy_neighbor                     all statements, on one node                    (10 to 20 minutes)
+    python -m loadtest.noisy_neighbor --nodes 3           on the leader of three
+    python -m loadtest.noisy_neighbor --quick             smaller tables, less patience                  (3 minutes)
+    python -m loadtest.noisy_neighbor --only regex        statements whose name contains it; may be repeated
+    python -m loadtest.noisy_neighbor --nodes postgresql  what PostgreSQL does, and that the expected answers are its own
 
 For each statement: the longest wait and the 99th percentile of reads and of writes, in ms, and how long the machine itself stood still; the node's highest memory, its
 children included; how many seconds after a cancel request, after its statement_timeout, after pg_terminate_backend and after its
@@ -22,9 +22,9 @@ import sys
 from dataclasses import asdict
 from pathlib import Path
 
-from loadtest.neighbours import probe, statements
-from loadtest.neighbours.measure import Limits, Measurement, Row
-from loadtest.neighbours.nodes import Node, node
+from loadtest.noisy_neighbor import probe, statements
+from loadtest.noisy_neighbor.measure import Limits, Measurement, Row
+from loadtest.noisy_neighbor.nodes import Node, node
 
 _HEADINGS = (
     f"{'statement':24} {'read max':>9} {'p99':>7} {'write max':>10} {'p99':>7} {'machine':>8} {'MiB':>6} {'cancel':>7} {'timeout':>8} "
@@ -54,7 +54,7 @@ def _fill(tested: Node, scale: statements.Scale) -> None:
 
 def _arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
-        prog="python -m loadtest.neighbours", description="what others wait beside hostile and heavy statements"
+        prog="python -m loadtest.noisy_neighbor", description="what others wait beside hostile and heavy statements"
     )
     parser.add_argument("--nodes", choices=["1", "3", "postgresql"], default="1")
     parser.add_argument("--only", action="append", metavar="NAME", help="statements whose name contains it")

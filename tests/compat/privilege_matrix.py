@@ -3,7 +3,7 @@
     for each (rights granted, role) of CASES:   BEGIN; GRANT …; SET LOCAL ROLE …; every statement behind a savepoint; ROLLBACK
 
 Nothing lasts, so every cell begins with the same objects. Statements are grouped as the right that they need; a statement that is
-new in Boreal belongs here, which `test_rights.py` sees to.
+new in Boreal belongs here, which `test_privileges.py` sees to.
 """
 
 from __future__ import annotations

@@ -17,11 +17,11 @@ from dataclasses import dataclass, field
 
 import psycopg
 
-from loadtest.neighbours import client
-from loadtest.neighbours.client import Connection, Ended
-from loadtest.neighbours.nodes import Guard, Node
-from loadtest.neighbours.probe import Probes, Waits, connect
-from loadtest.neighbours.statements import Hostile, Scale
+from loadtest.noisy_neighbor import client
+from loadtest.noisy_neighbor.client import Connection, Ended
+from loadtest.noisy_neighbor.nodes import Guard, Node
+from loadtest.noisy_neighbor.probe import Probes, Waits, connect
+from loadtest.noisy_neighbor.statements import Hostile, Scale
 
 END_AFTER_SECONDS = 0.3
 REPEAT_SECONDS = 1.0

@@ -1,6 +1,6 @@
 """Rights: Boreal refuses exactly what PostgreSQL refuses, with the same words.
 
-The method is a matrix of statement × right × role (`rights_matrix.py`), some thousand cells of it in `make test` and all 13,000 with
+The method is a matrix of statement × right × role (`privilege_matrix.py`), some thousand cells of it in `make test` and all 13,000 with
 BOREAL_SOAK=1. A statement that nobody has put into it fails a test, so that a new one cannot forget to ask.
 """
 
@@ -17,8 +17,8 @@ from frontend.session.commands import dispatch
 from frontend.session.commands.ddl import DDL_STATEMENTS
 from frontend.sql.parser import syntax, syntax_commands, syntax_upkeep
 from frontend.sql.parser.statements import parse
-from tests.compat import rights_matrix
-from tests.compat.rights_matrix import STATEMENTS, Case
+from tests.compat import privilege_matrix
+from tests.compat.privilege_matrix import STATEMENTS, Case
 from tests.oracle import Oracle
 from tests.server import Server
 
@@ -68,10 +68,10 @@ def servers(oracle: Oracle, boreal: Server) -> Iterator[tuple[Connection, Connec
     """A superuser's connection to each, with the matrix's roles and tables."""
     with psycopg.connect(oracle.dsn, autocommit=True) as theirs, boreal.connect() as ours:
         for connection in (theirs, ours):
-            rights_matrix.make_roles(connection)
+            privilege_matrix.make_roles(connection)
         yield theirs, ours
         for connection in (theirs, ours):
-            rights_matrix.remove_roles(connection)
+            privilege_matrix.remove_roles(connection)
 
 
 def _alike(statement: str, case: Case, theirs: str, ours: str) -> bool:
@@ -88,10 +88,10 @@ def _alike(statement: str, case: Case, theirs: str, ours: str) -> bool:
 def test_matrix(servers: tuple[Connection, Connection]) -> None:
     different = []
     cells = 0
-    for number, case in enumerate(rights_matrix.cases()):
+    for number, case in enumerate(privilege_matrix.cases()):
         share = SHARE if case.changes else 1
         statements = [text for place, text in enumerate(STATEMENTS) if (place + number) % share == 0]
-        theirs, ours = [rights_matrix.answers(connection, case, statements) for connection in servers]
+        theirs, ours = [privilege_matrix.answers(connection, case, statements) for connection in servers]
         cells += len(statements)
         different += [
             f"{case}: {statement}\n    PostgreSQL: {expected or 'done'}\n    Boreal: {found or 'done'}"

@@ -1,7 +1,7 @@
 """Reading tables that have a long past: a queue whose jobs are done, and rows that were updated again and again.
 
-    python -m loadtest.past              a million jobs, a million updates
-    python -m loadtest.past --quick      a fiftieth of that
+    python -m loadtest.version_churn              a million jobs, a million updates
+    python -m loadtest.version_churn --quick      a fiftieth of that
 
 A table that has been through it is read beside a fresh one with the same rows, on Boreal and on PostgreSQL: the processor time of each read, right after the
 last change and some seconds later, and its ratio to the fresh table's. Jobs come, and go, a thousand in a transaction, and so do the updates: what lies behind a
@@ -20,8 +20,8 @@ from dataclasses import dataclass
 
 from loadtest.applications import Connection, connect
 from loadtest.compare import boreal_server
+from loadtest.cpu_time import processor_seconds
 from loadtest.postgresql import PostgresServer
-from loadtest.processor import processor_seconds
 from loadtest.target import Target, free_port
 
 ROWS = 1000
@@ -127,7 +127,9 @@ def wrong(connection: Connection, moments: list[Moment]) -> int:
 
 def main() -> int:
     """Command line."""
-    parser = argparse.ArgumentParser(prog="python -m loadtest.past", description="reading tables that have a past")
+    parser = argparse.ArgumentParser(
+        prog="python -m loadtest.version_churn", description="reading tables that have a past"
+    )
     parser.add_argument("--changes", type=int, default=1_000_000, help="jobs, and updates")
     parser.add_argument("--later", type=float, default=60.0, help="seconds until the second comparison")
     parser.add_argument("--quick", action="store_true", help="20,000 changes")

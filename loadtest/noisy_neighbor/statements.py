@@ -1,6 +1,6 @@
 """Fifty statements and more that a good neighbour does not send, and the answer that each must get all the same.
 
-The answers are PostgreSQL's: `python -m loadtest.neighbours --nodes postgresql` shows them. Where both a result and a refusal
+The answers are PostgreSQL's: `python -m loadtest.noisy_neighbor --nodes postgresql` shows them. Where both a result and a refusal
 are right (a limit that PostgreSQL leaves to the installation: depth of nesting, memory of a statement), both stand there.
 """
 

@@ -1,7 +1,7 @@
 """Programs that never retry, on PostgreSQL and Boreal side by side: nothing may fail for them, and the totals must be right.
 
-    python -m loadtest.impatient                     all programs, 32 clients, 3 rounds of 5 s each
-    python -m loadtest.impatient --only queue --clients 1 2 4 8
+    python -m loadtest.no_retry                     all programs, 32 clients, 3 rounds of 5 s each
+    python -m loadtest.no_retry --only queue --clients 1 2 4 8
 
     counter       BEGIN; SELECT v; UPDATE v = v + 1; COMMIT on one row
     find          INSERT … ON CONFLICT DO NOTHING of a few keys, then a change of the row that is there
@@ -131,7 +131,7 @@ def _measure(target: Target, program: Program, clients: int, seconds: int) -> tu
 
 def main() -> int:
     """Command line."""
-    parser = argparse.ArgumentParser(prog="python -m loadtest.impatient", description="programs that never retry")
+    parser = argparse.ArgumentParser(prog="python -m loadtest.no_retry", description="programs that never retry")
     parser.add_argument("--seconds", type=int, default=5)
     parser.add_argument("--rounds", type=int, default=3, help="of each cell; the median ratio counts")
     parser.add_argument("--clients", type=int, nargs="+", default=[32])

@@ -11,9 +11,9 @@ import time
 
 import pytest
 
-from loadtest.neighbours import client
-from loadtest.neighbours.probe import TABLE, Probes, Waits, connect
-from loadtest.neighbours.statements import ALL
+from loadtest.noisy_neighbor import client
+from loadtest.noisy_neighbor.probe import TABLE, Probes, Waits, connect
+from loadtest.noisy_neighbor.statements import ALL
 from loadtest.target import Target
 from tests.loadtest.test_side_by_side import run
 from tests.server import Server
@@ -65,7 +65,7 @@ def test_probes_feel_a_stall_and_a_client_can_be_stopped() -> None:
 @soak
 def test_the_expected_answers_are_postgresqls() -> None:
     output = run(
-        "loadtest.neighbours", "--nodes", "postgresql", "--quick", "--wait-ms", "100000", "--end-seconds", "100"
+        "loadtest.noisy_neighbor", "--nodes", "postgresql", "--quick", "--wait-ms", "100000", "--end-seconds", "100"
     )
     assert "answered" not in output
 
@@ -73,5 +73,5 @@ def test_the_expected_answers_are_postgresqls() -> None:
 @soak
 def test_short_run() -> None:
     assert "1 of 1 statements keep all bounds" in run(
-        "loadtest.neighbours", "--quick", "--only", "LIKE", "--wait-ms", "100000"
+        "loadtest.noisy_neighbor", "--quick", "--only", "LIKE", "--wait-ms", "100000"
     )

@@ -1,8 +1,8 @@
 """Figures of one node beside PostgreSQL: start, memory, bulk load, large tables, and who waits for whom.
 
-    python -m loadtest.figures                    all of them, about two minutes
-    python -m loadtest.figures --rows 100000      a smaller table
-    python -m loadtest.figures --json FILE        also for machines
+    python -m loadtest.single_node                    all of them, about two minutes
+    python -m loadtest.single_node --rows 100000      a smaller table
+    python -m loadtest.single_node --json FILE        also for machines
 
 Both servers have durable commits and run on this machine, one after the other. What is printed:
 

@@ -18,9 +18,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Protocol
 
-from loadtest.figures import memory_bytes
 from loadtest.postgresql import PostgresServer
 from loadtest.regions.cluster import Regions
+from loadtest.single_node import memory_bytes
 from loadtest.target import Target, foreign_environment, free_port
 
 READY_SECONDS_MAX = 120.0
