@@ -28,12 +28,13 @@ run: $(VENV)/.run-ready
 lint: $(VENV)/.test-ready
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
+	$(BIN)/lint-imports --no-cache --no-logo
 	$(BIN)/mypy
 
 # For after every change: all tests of these folders but those marked `long`. What is slowest is shown at the end: if that is more than a
 # second, it wants the mark.
-CHECKED := tests/test_layering.py tests/journal tests/storage tests/frontend/types tests/frontend/sql/functions tests/frontend/sql \
-	tests/frontend/sql/system_catalog tests/frontend/wire tests/compat/test_sql.py tests/compat/test_newer_functions.py
+CHECKED := tests/journal tests/storage tests/frontend/types tests/frontend/sql tests/frontend/wire \
+	tests/compat/test_sql.py tests/compat/test_newer_functions.py
 
 check: lint
 	$(BIN)/python -m pytest -n 2 --dist loadgroup -m 'not long' --durations=5 --durations-min=1 $(CHECKED)

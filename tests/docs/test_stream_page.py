@@ -39,7 +39,7 @@ def test_the_page_is_true(tmp_path: Path) -> None:
             command, expected = block.split("\n", 1)
             shown = begin_of(command.removeprefix("$ "), server, expected.count("\n"))
             assert masked(shown) == masked(expected), shown
-        program = tmp_path / "codec/copy_options.py"
+        program = tmp_path / "copy.py"
         program.write_text(blocks("python")[0].replace(ADDRESS, f"http://127.0.0.1:{server.http_port}"))
         for balance, statement in ((70, "select"), (80, "update account set balance = 80 where owner = 'alice'")):
             with server.connect() as connection:

@@ -26,7 +26,7 @@ def committed(name: str) -> str:
 
 def test_pages_are_current() -> None:
     # Made in a process of its own: what other tests import must not add anything.
-    script = "import json; from deploy import reference; print(json.dumps({name: make() for name, make in reference.PAGES.items()}))"
+    script = "import json; from deploy.cli import reference; print(json.dumps({name: make() for name, make in reference.PAGES.items()}))"
     made = subprocess.run(
         [sys.executable, "-c", script], capture_output=True, text=True, check=True, cwd=reference.ROOT
     )
